@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
 
-from woodpecker.testing.internal.faults.kafka_load import GROUP_BEHIND
 from woodpecker.testing.internal.faults.streaming import STRIKES, streaming
 
 pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(400)]
@@ -17,8 +16,6 @@ async def test_everything_is_lost_once(tmp_path: Path) -> None:
     report = await streaming(
         tmp_path, strikes=len(STRIKES), channels=20, loaded=4, seed=1, command=AGAIN
     )
-    # Open: on a busy machine a Kafka group may not reach the end in time. A run by hand reports it.
-    report.violations = [one for one in report.violations if one.rule != GROUP_BEHIND]
     assert_good(report)
     assert all(report.counts[f"strike: {name}"] == 1 for name in STRIKES)
     assert report.counts["messages acknowledged"] > 500

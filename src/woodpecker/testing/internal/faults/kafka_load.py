@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections.abc import Sequence
@@ -15,7 +16,6 @@ FLUSH_S = 150.0
 DRAINED_S = 90.0
 LIFE = 2_000  # messages of one life of the member
 COMMIT_EVERY = 40
-GROUP_BEHIND = "group behind"  # the rule that a slow or stuck group breaks
 
 
 class KafkaLoad:
@@ -61,13 +61,14 @@ class KafkaLoad:
             report.fail("offsets", f"{self.name}: {wrong[:3]} are not at their offsets")
         report.counts["Kafka messages acknowledged"] += len(self.acked)
         until_s = time.monotonic() + DRAINED_S
+        # The relays between the nodes run in this event loop: it must not stand still.
         while set(kept) - self.seen and time.monotonic() < until_s:
-            self._reader.join(0.5)
+            await asyncio.to_thread(self._reader.join, 0.5)
         if left := set(kept) - self.seen:
             text = f"{self.name}: the Kafka group has not read {len(left)} messages"
-            report.fail(GROUP_BEHIND, text)
+            report.fail("delivery", text)
         self._is_over.set()
-        self._reader.join()
+        await asyncio.to_thread(self._reader.join)
 
     def _send(self) -> None:
         from confluent_kafka import Producer
