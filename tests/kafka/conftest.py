@@ -65,6 +65,26 @@ def python_with(version):
     return str(place / "bin" / "python"), {}
 
 
+def built_by_go(program, *words):
+    """``program``, made by ``go WORDS`` of what is in the directory ``go``."""
+    go = shutil.which("go")
+    if go is None:
+        pytest.skip("franz-go and sarama need Go 1.26: see go.dev/dl")
+    argv = [go, words[0], "-o", str(program), *words[1:]]
+    subprocess.run(argv, cwd=Path(__file__).with_name("go"), check=True, timeout=600)
+    return str(program)
+
+
+def node_with(package):
+    """The environment in which Node.js finds this package; fetched into a cache the first time."""
+    if shutil.which("npm") is None:
+        pytest.skip("KafkaJS needs Node.js with npm: apt install nodejs npm")
+    place = CACHE / package
+    if not place.exists():
+        _fetch(["npm", "install", "--silent", "--no-audit", "--prefix"], place, package)
+    return {"NODE_PATH": str(place / "node_modules")}
+
+
 def _fetch(command, place, *packages):
     """Whole, or not at all."""
     try:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 from tests.kafka import clients, raw
-from tests.kafka.conftest import CACHE, python_with
+from tests.kafka.conftest import CACHE, built_by_go, node_with, python_with
 
-from woodpecker.bench.peers.kafka_server import JARS
+from woodpecker.bench.peers.kafka_server import kafka_jars
 
 HERE = Path(__file__).parent
 JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # for programs that soon end
@@ -49,24 +50,55 @@ def lines_of(argv, env=None):
     return [CHANGING.sub("", line) for line in done.stdout.decode().splitlines()]
 
 
-@pytest.mark.parametrize("program", ["Programs.java", "Tools.java"])
-async def test_javas_programs(real, ours, program):
+@pytest.fixture
+def compare(real, ours):
+    """Runs ``ARGV ADDRESS TOPIC`` on both servers, and gives the lines that both runs print."""
+
+    async def run(argv, topic, env=None):
+        kafka, woodpecker = await asyncio.gather(
+            *(asyncio.to_thread(lines_of, [*argv, one, topic], env) for one in (real, ours))
+        )
+        assert woodpecker == kafka
+        return kafka
+
+    return run
+
+
+@pytest.mark.parametrize("program", ["Programs", "Tools"])
+async def test_javas_programs(compare, program):
     """Its client, and the tools of the command line."""
-    java = [*JAVA, "-cp", f"{CACHE / JARS}/*", str(HERE / program)]
-    kafka, woodpecker = await asyncio.gather(
-        *(asyncio.to_thread(lines_of, [*java, one, program.split(".")[0]]) for one in (real, ours))
-    )
-    assert woodpecker == kafka
+    jars = await kafka_jars(CACHE)
+    assert await compare([*JAVA, "-cp", f"{jars}/*", HERE / f"{program}.java"], program)
+
+
+async def test_javas_client_of_version_3(compare):
+    jars = await kafka_jars(CACHE, "3.9.1", ["kafka-clients"])
+    assert await compare([*JAVA, "-cp", f"{jars}/*", HERE / "Programs.java"], "java-3")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("client", ["franz", "sarama"])
+async def test_clients_in_go(compare, client, tmp_path):
+    program = await asyncio.to_thread(built_by_go, tmp_path / client, "build", f"./{client}")
+    assert "delete topic: <nil>" in await compare([program], client)
+
+
+@pytest.mark.slow
+async def test_kafkajs(compare):
+    env = await asyncio.to_thread(node_with, "kafkajs@2.2.4")
+    assert "create again false" in await compare(["node", HERE / "programs.js"], "kafkajs", env)
+
+
+async def test_kcat(compare):
+    if shutil.which("kcat") is None:
+        pytest.skip("needs kcat: apt install kcat")
+    assert "9 gone=NULL codec=zstd" in await compare(["bash", HERE / "kcat.sh"], "kcat")
 
 
 # Version 1.9 comes with a Python of its own: too much to fetch for each run of CI.
 @pytest.mark.parametrize("version", [pytest.param("1.9.2", marks=pytest.mark.slow), "2.0.2"])
-async def test_older_versions_of_librdkafka(real, ours, version):
+async def test_older_versions_of_librdkafka(compare, version):
     """They know fewer requests, and choose among versions in their own way."""
     python, env = await asyncio.to_thread(python_with, version)
-    argv = [python, str(HERE / "librdkafka.py")]
-    kafka, woodpecker = await asyncio.gather(
-        *(asyncio.to_thread(lines_of, [*argv, one, f"v{version}"], env) for one in (real, ours))
-    )
-    assert kafka[0] == version
-    assert woodpecker == kafka
+    lines = await compare([python, HERE / "librdkafka.py"], f"v{version}", env)
+    assert lines[0] == version

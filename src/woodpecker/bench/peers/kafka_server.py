@@ -16,20 +16,19 @@ from woodpecker.bench.peers.base import NotHere, find_program
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
 
 VERSION = "4.1.2"
-JARS = f"kafka-{VERSION}-tools"  # their directory in the cache
+ARTIFACTS = ("kafka_2.13", "kafka-tools")
 CLUSTER_ID = "d29vZHBlY2tlcmJlbmNoMA"  # any 16 bytes
 FETCH_TIMEOUT_S, FORMAT_TIMEOUT_S = 600, 60
 HEAP = "-Xmx1g"
-POM = f"""<project>
+POM = """<project>
 <modelVersion>4.0.0</modelVersion>
 <groupId>bench</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging>
-<dependencies><dependency>
-<groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>{VERSION}</version>
-</dependency><dependency>
-<groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId><version>{VERSION}</version>
-</dependency></dependencies>
+<dependencies>{}</dependencies>
 </project>
 """
+DEPENDENCY = """<dependency>
+<groupId>org.apache.kafka</groupId><artifactId>{}</artifactId><version>{}</version>
+</dependency>"""
 PROPERTIES = """process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@{host}:{controller}
@@ -51,7 +50,7 @@ async def kafka_server(
 ) -> AsyncIterator[tuple[str, int]]:
     """Address and process id of the broker. ``settings``: further lines of its properties. Raises: NotHere."""
     java = find_program("java", "give --kafka HOST:PORT, or install java 17 and mvn to start one")
-    jars = await _jars(cache)
+    jars = await kafka_jars(cache)
     port, controller = free_port(), free_port()
     properties = directory / "kafka.properties"
     properties.write_text(
@@ -66,24 +65,26 @@ async def kafka_server(
         yield f"{HOST}:{port}", process.pid
 
 
-async def _jars(cache: Path) -> Path:
+async def kafka_jars(
+    cache: Path, version: str = VERSION, artifacts: Sequence[str] = ARTIFACTS
+) -> Path:
     """The directory of the jars, fetched if need be; it appears whole or not at all."""
-    jars = cache / JARS
+    jars = cache / f"{artifacts[-1]}-{version}"
     if not await asyncio.to_thread(jars.is_dir):
         maven = find_program(
             "mvn", "give --kafka HOST:PORT, or install mvn, which fetches its jars"
         )
         os.makedirs(cache, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            await _done([maven, *_fetch(Path(scratch))], FETCH_TIMEOUT_S)
+            await _done([maven, *_fetch(Path(scratch), version, artifacts)], FETCH_TIMEOUT_S)
             os.rename(Path(scratch, "jars"), jars)
     return jars
 
 
-def _fetch(scratch: Path) -> list[str]:
+def _fetch(scratch: Path, version: str, artifacts: Sequence[str]) -> list[str]:
     """What Maven has to do, in ``scratch``."""
     pom = scratch / "pom.xml"
-    pom.write_text(POM)
+    pom.write_text(POM.format("".join(DEPENDENCY.format(name, version) for name in artifacts)))
     goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
     return ["-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={scratch / 'jars'}"]
 
