@@ -138,3 +138,14 @@ async def test_a_replaced_home_is_noticed_while_it_has_members():
         await cluster.assign(await cluster.node("n2"))
         async with asyncio.timeout(25):
             await log.ended()
+
+
+@on_virtual_time
+async def test_a_client_that_hangs_up_during_its_commit_ends_no_owner():
+    async with one_home() as (_, _, groups):
+        log = groups.log_of("g")
+        commit = asyncio.ensure_future(log.commit("g", {1: Committed(offset=5)}))
+        await asyncio.sleep(0)
+        assert commit.cancel()
+        await log.prove()
+        assert log.groups["g"].offsets == ((1, Committed(offset=5)),)

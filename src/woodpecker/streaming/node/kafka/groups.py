@@ -120,7 +120,8 @@ class LedGroupLog:
             if isinstance(error, NotWritten) and life.line.ended is None:
                 raise Refused(Reason.LATER, str(error)) from error  # no room
             raise refused(refusal_of(error)) from error
-        for refusal in [await done for done in answers]:
+        # A client that hangs up cancels this wait; the line answers all the same.
+        for refusal in [await asyncio.shield(done) for done in answers]:
             if refusal is not None:
                 raise refused(refusal)
 
