@@ -32,6 +32,7 @@ MOVE_MS, LOOK_MS = 5_000.0, 100.0  # some clients tell their program that a home
 ID_FIRST_VERSION = (
     4  # of JoinGroup: since then members join twice, so that lost answers leave no ghosts
 )
+OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
 
 Answer = TypeVar("Answer", Joined, Synced, Error)
 
@@ -63,7 +64,8 @@ async def _find_home(tools: Tools, group: str) -> FindCoordinatorResponse:
             error_code=group_error_of(error), error_message=error.message
         )
     for broker in tools.brokers.all(tools.session.listener):
-        if broker.node == node:
+        # The map names a dead member for some seconds. franz-go gives up where it is sent there twice.
+        if broker.node == node and await tools.brokers.answers(node):
             return FindCoordinatorResponse(
                 node_id=broker.number, host=broker.host, port=broker.port
             )
@@ -154,7 +156,11 @@ async def leave_group(tools: Tools, request: LeaveGroupRequest) -> LeaveGroupRes
     """One member, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
     members = [await _leave(tools, request.group_id, one) for one in leaving]
-    error = Error.NONE if request.members else members[0].error_code
+    errors = [one.error_code for one in members]
+    if request.members:
+        # Clients look for a new coordinator only if the whole request has that error.
+        errors = [error for error in errors if error not in OF_ONE_MEMBER]
+    error = errors[0] if errors else Error.NONE
     return LeaveGroupResponse(error_code=error, members=members)
 
 

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.login import open_partition
-from woodpecker.kafka.ports import NewBatch, Refused
-from woodpecker.kafka.records import BadBatch, check
+from woodpecker.kafka.ports import NewBatch, Partition, Refused
+from woodpecker.kafka.records import BadBatch, BatchHead, check
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
+from woodpecker.kafka.topics import is_name
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     InitProducerIdRequest,
@@ -24,6 +25,7 @@ from woodpecker.kafka.wire.records_api import (
 from woodpecker.streaming.core.access import Right
 
 DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
+EARLY_MAX_COUNT = 20_000  # of one connection
 
 
 @dataclass(slots=True)
@@ -54,7 +56,7 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
 async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
     try:
         head = check(memoryview(sent.records or b""))
-        partition = await open_partition(tools, Right.WRITE, one.topic, one.index)
+        partition = await _open(tools, one, head)
         batch = NewBatch(
             data=sent.records or b"",
             count=head.count,
@@ -68,6 +70,28 @@ async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
         one.error, one.message = error.error, str(error)
     except Refused as error:
         one.error, one.message = error_of(error), error.message
+
+
+async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
+    """The partition. Its log hears of a batch that came too early, so that no later one overtakes it. **P**
+
+    Raises: Refused, HangUp.
+    """
+    session, key = tools.session, (one.topic, one.index, head.producer_id)
+    try:
+        partition = await open_partition(tools, Right.WRITE, one.topic, one.index)
+    except Refused:
+        if head.producer_id >= 0 and is_name(one.topic):
+            known = session.early.get(key)
+            if known is None or known[0] < head.producer_epoch:
+                session.early[key] = head.producer_epoch, head.sequence
+        if len(session.early) > EARLY_MAX_COUNT:
+            raise HangUp("it writes to too many partitions that are not served here") from None
+        raise
+    if key in session.early:
+        first = session.early.pop(key)
+        session.producers.refused.setdefault((partition.vcid, head.producer_id), first)
+    return partition
 
 
 async def _finish(acks: int, begun: list[_Begun]) -> ProduceResponse | Silence:

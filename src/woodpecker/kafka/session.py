@@ -21,6 +21,8 @@ class Session:
         is_private: nobody can listen.
         mechanism, scram: of a login on its way.
         producers: what the log remembers of this connection.
+        early: by topic, partition and producer, epoch and sequence of the first batch that came before the
+            partition was served here.
     """
 
     listener: str
@@ -32,3 +34,4 @@ class Session:
     mechanism: str = ""
     scram: ScramLogin | None = None
     producers: Connection = field(default_factory=Connection)
+    early: dict[tuple[str, int, int], tuple[int, int]] = field(default_factory=dict)

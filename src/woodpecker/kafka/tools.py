@@ -34,6 +34,9 @@ class Brokers(Protocol):
     def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Those that are there now, with their addresses under that name of a listener, lowest number first."""
 
+    async def answers(self, node: str) -> bool:
+        """Whether a member that leads something can be reached at this moment."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tools:

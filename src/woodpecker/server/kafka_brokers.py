@@ -17,6 +17,7 @@ from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.hearing import Ears
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster
 
@@ -32,6 +33,7 @@ class BrokerList:
         self._records = records
         self._env = env
         self._node = node
+        self._ears = Ears(records, env.dialer, here="")
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
         self._looked_ms = float("-inf")
@@ -78,6 +80,14 @@ class BrokerList:
             for name, host, port in broker.addresses
             if name == listener
         ]
+
+    async def answers(self, node: str) -> bool:
+        """Whether a member that leads something can be reached at this moment."""
+        if node == self._node:
+            return True
+        entries = self._env.routing.map.entries.values()
+        address = next((entry.address for entry in entries if entry.node == node), "")
+        return bool(address) and (await self._ears.reach(address)).is_there
 
     async def _follow(self) -> None:
         while True:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 from tests.unit.kafka.memory_log import MemoryLog
 
+from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.kafka.session import Session
@@ -42,3 +43,11 @@ async def address(log):
     yield f"{bound.host}:{bound.port}"
     await server.close()
     await coordinator.close()
+
+
+@pytest.fixture
+async def broker(address):
+    """Somebody well-behaved."""
+    host, port = address.rsplit(":", 1)
+    async with KafkaClient(host, int(port)) as client:
+        yield client

@@ -12,7 +12,6 @@ import pytest
 from tests.unit.kafka.wire.test_goldens import _make
 
 from woodpecker.kafka import connection
-from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.connection import FRAME_MAX_BYTES, HELD_MAX_COUNT
 from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.apis import APIS
@@ -22,14 +21,6 @@ from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.runtime.runtime import SystemRuntime
 
 ROUNDS = 40
-
-
-@pytest.fixture
-async def broker(address):
-    """Somebody well-behaved."""
-    host, port = address.rsplit(":", 1)
-    async with KafkaClient(host, int(port)) as client:
-        yield client
 
 
 async def connect(address):

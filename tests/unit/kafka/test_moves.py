@@ -1,0 +1,55 @@
+"""What clients hear while a partition or the home of a group moves."""
+
+from __future__ import annotations
+
+import struct
+
+from woodpecker.kafka import membership
+from woodpecker.kafka.codecs import crc32c
+from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.records import Record, pack
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import (
+    FindCoordinatorRequest,
+    LeaveGroupRequest,
+    LeavingMember,
+)
+from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
+
+
+def elsewhere(*_):
+    raise Refused(Reason.NOT_LEADER, "it has moved")
+
+
+async def test_who_leaves_at_a_former_home_is_sent_to_the_new_one(broker, log):
+    log.log_of = elsewhere
+    request = LeaveGroupRequest(group_id="g", members=[LeavingMember(member_id="m")])
+    assert (await broker.ask(request)).error_code == Error.NOT_COORDINATOR
+
+
+async def test_a_member_that_does_not_answer_is_named_as_no_home(broker, log, monkeypatch):
+    monkeypatch.setattr(membership, "MOVE_MS", 0)
+    request = FindCoordinatorRequest(key="g")
+    assert (await broker.ask(request)).error_code == Error.NONE
+    log.is_alive = False
+    assert (await broker.ask(request)).error_code == Error.COORDINATOR_NOT_AVAILABLE
+
+
+async def produce(broker, sequence):
+    batch = bytearray(pack([Record(0, 0, None, b"v")], base_offset=0))
+    struct.pack_into(">qhi", batch, 43, 7, 0, sequence)
+    struct.pack_into(">I", batch, 17, crc32c(batch[21:]))
+    data = ProduceTopic(name="t", partition_data=[ProducePartition(index=0, records=batch)])
+    answer = await broker.ask(ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[data]))
+    return answer.responses[0].partition_responses[0].error_code
+
+
+async def test_the_log_hears_of_a_batch_that_came_before_it_was_served(broker, log, monkeypatch):
+    await log.create("t", 1, {})
+    with monkeypatch.context() as patch:
+        patch.setattr(log, "open", elsewhere)
+        for sequence in (0, 1):
+            assert await produce(broker, sequence) == Error.NOT_LEADER_OR_FOLLOWER
+    await produce(broker, 2)
+    partition = await log.open("t", 0)
+    assert partition.connection.refused == {(partition.vcid, 7): (0, 0)}
