@@ -29,10 +29,12 @@ from woodpecker.testing.servers.process import Host, free_port
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 CLIENTS, STORES = "clients", "stores"
-MEMBERS, CHANNELS = 3, 2
+MEMBERS, CHANNELS = 3, 4
 MORE = 20  # messages of each channel between two kills
 PROGRESS_S = 120.0
 START_S = 180.0
+PACE_S = 0.1  # at full speed latencies would show the processor, not the mode
+LONG_PAUSE = "pause"  # the one rule here that is about time
 COMMAND_S = 120.0
 JOURNAL = {"WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES": str(32 << 20)}
 
@@ -113,7 +115,7 @@ async def _run(
     async with connect(addresses) as client:
         for name in names:
             await client.create_channel(name)
-    loads = [ChannelLoad(addresses, name, rng) for name in names]
+    loads = [ChannelLoad(addresses, name, rng, pace_s=PACE_S) for name in names]
     await _progress(report, loads, "the start of one member")
     await asyncio.gather(*map(_start, cluster[1:]))
     await _progress(report, loads, "two more have joined")
@@ -155,6 +157,7 @@ async def _kill(
 ) -> list[float]:
     """One member after another; the longest pause after each."""
     pauses: list[float] = []
+    late: list[str] = []
     for number in range(kills):
         victim = rng.choice(cluster)
         for load in loads:
@@ -173,6 +176,10 @@ async def _kill(
             f"  kill {number + 1}, {victim.name}: longest pause {pauses[-1]:.1f} s: "
             f"{watch.told(worst.name, worst.longest, began_s)}"
         )
+        if pauses[-1] > (limit_s := watch.limit_s(began_s)):
+            late.append(f"kill {number + 1}: {pauses[-1]:.1f} s, more than {limit_s:.0f}")
+    if late:
+        report.fail(LONG_PAUSE, "; ".join(late))
     return pauses
 
 
@@ -192,13 +199,11 @@ async def _progress(report: Report, loads: Sequence[ChannelLoad], after: str) ->
 
 
 async def _latency_ms(loads: Sequence[ChannelLoad]) -> float:
-    """Of one message after the other, in the middle."""
-    found = []
-    for _ in range(MORE):
-        began_s = time.monotonic()
-        await loads[0].more(1, PROGRESS_S)
-        found.append(1000 * (time.monotonic() - began_s))
-    return statistics.median(found)
+    """Median of the next messages."""
+    for load in loads:
+        load.mark()
+    await asyncio.gather(*(load.more(MORE, PROGRESS_S) for load in loads))
+    return 1000 * statistics.median(each for load in loads for each in load.latencies_s)
 
 
 async def _shell(report: Report, place: tuple[str, str | None], *words: str) -> None:

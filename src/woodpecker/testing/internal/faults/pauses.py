@@ -14,8 +14,10 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import COORDINATOR, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.records import Assignment
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.settings import SLOW_TTL_MS
 
-LOOK_S = 0.05
+LOOK_S = 0.2
+PAUSE_S, SECOND_LEADER_PAUSE_S = 10.0, 45.0
 
 
 class Change(NamedTuple):
@@ -70,6 +72,12 @@ class Watch:
                 _note(self._named[name], owned.term)
                 if owned.state is Assignment.ASSIGNED:
                     _note(self._served[name], owned.term)
+
+    def limit_s(self, killed_s: float) -> float:
+        """How long a channel may pause: longer if the kill hit a leader that had led for less than a session."""
+        elections = [each.at_s - killed_s for each in self._led[1:]]
+        was_new = any(-SLOW_TTL_MS / 1000 <= at_s < 0 for at_s in elections)
+        return SECOND_LEADER_PAUSE_S if was_new and elections[-1] >= 0 else PAUSE_S
 
     def told(self, name: str, pause: Pause, killed_s: float) -> str:
         """The parts of a pause of the channel ``name``, in seconds. One that begins late is no one's death, but a move."""

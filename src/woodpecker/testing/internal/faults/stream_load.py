@@ -23,13 +23,18 @@ LIVES = 300  # messages of one life of the subscription
 class ChannelLoad:
     """A sender, a sender of transactions, a consumer for life and a subscription on one channel.
 
+    Args:
+        pace_s: each sender rests so long after each message or transaction.
     Attributes:
+        latencies_s: of the sender, since ``mark``.
         acked, unknown: payloads of the sender. longest: time without any acknowledgement since ``mark``.
         committed, doubtful, aborted: transactions, by the front of their payloads.
         seen, subscribed: what the consumer and the lives of the subscription were given.
     """
 
-    def __init__(self, addresses: Sequence[str], name: str, rng: random.Random) -> None:
+    def __init__(
+        self, addresses: Sequence[str], name: str, rng: random.Random, *, pace_s: float = 0.0
+    ) -> None:
         self.name = name
         self.acked: list[bytes] = []
         self.unknown: set[bytes] = set()
@@ -39,8 +44,10 @@ class ChannelLoad:
         self.seen: list[bytes] = []
         self.subscribed: list[bytes] = []
         self.longest = Pause(0.0, 0.0)
+        self.latencies_s: list[float] = []
         self._addresses = addresses
         self._rng = rng
+        self._pace_s = pace_s
         self._last_s = time.monotonic()
         self._is_ending = False
         self._senders = [asyncio.ensure_future(w) for w in (self._send(), self._transact())]
@@ -49,6 +56,7 @@ class ChannelLoad:
     def mark(self) -> None:
         """Measure the longest pause from here."""
         self.longest, self._last_s = Pause(0.0, 0.0), time.monotonic()
+        self.latencies_s.clear()
 
     async def more(self, count: int, limit_s: float) -> None:
         """Wait for so many more acknowledgements. Raises: TimeoutError; what ended a load."""
@@ -127,6 +135,7 @@ class ChannelLoad:
                     while not self._is_ending:
                         payload = b"m-%d" % number
                         number += 1
+                        sent_s = time.monotonic()
                         try:
                             await producer.send(payload)
                         except WoodpeckerError:
@@ -137,6 +146,8 @@ class ChannelLoad:
                         pause = Pause(self._last_s, now_s)
                         self.longest = max(self.longest, pause, key=lambda one: one.length_s)
                         self._last_s = now_s
+                        self.latencies_s.append(now_s - sent_s)
+                        await asyncio.sleep(self._pace_s)
 
     async def _transact(self) -> None:
         number = 0
@@ -148,6 +159,7 @@ class ChannelLoad:
                         number += 1
                         if not await self._one(producer, f"t-{number}"):
                             break
+                        await asyncio.sleep(self._pace_s)
 
     async def _one(self, producer: Producer, front: str) -> bool:
         """One transaction; whether the producer can go on."""
