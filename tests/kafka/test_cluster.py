@@ -134,15 +134,21 @@ async def more(sending, count=300):
             await asyncio.sleep(0.05)
 
 
+async def start_for_kafka(cluster):
+    """Where its members serve Kafka's clients."""
+    addresses = []
+    for member in cluster.members:
+        addresses.append(f"{member.address.rpartition(':')[0]}:{free_port()}")
+        member.argv = [*member.argv, "--kafka", addresses[-1]]
+    await cluster.start()
+    return addresses
+
+
 @pytest.mark.timeout(300)
 async def test_leaders_move_and_clients_follow(tmp_path):
     cluster = Cluster(tmp_path)
     try:
-        addresses = []
-        for member in cluster.members:
-            addresses.append(f"{member.address.rpartition(':')[0]}:{free_port()}")
-            member.argv = [*member.argv, "--kafka", addresses[-1]]
-        await cluster.start()
+        addresses = await start_for_kafka(cluster)
         everywhere = ",".join(addresses)
         admin = AdminClient({"bootstrap.servers": everywhere})
         made = admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"]
