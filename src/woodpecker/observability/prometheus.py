@@ -16,6 +16,7 @@ from woodpecker.observability.base import Field
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram, Span
 
 PREFIX = "woodpecker_"
+EVENTS = PREFIX + "events", "rare events by name"
 
 
 Metric = TypeVar("Metric", client.Counter, client.Gauge, client.Histogram)
@@ -69,9 +70,7 @@ class PrometheusObserver:
                 for name in Histogram
             }
         )
-        self._events = client.Counter(
-            PREFIX + "events", "rare events by name", ("event",), registry=registry
-        )
+        self._events = client.Counter(*EVENTS, ("event",), registry=registry)
 
     def count(self, name: Counter, n: int = 1, **labels: str) -> None:
         """Add to ``woodpecker_<name>_total``."""

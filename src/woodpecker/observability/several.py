@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from woodpecker.observability.base import Field, Observer
-from woodpecker.observability.logging import LoggingObserver
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram, Span
 
 
@@ -15,22 +14,20 @@ class Several:
 
     def __init__(self, *observers: Observer) -> None:
         self._observers = observers
-        # a block reports a dozen numbers, and lines of a log have none
-        self._counting = tuple(one for one in observers if not isinstance(one, LoggingObserver))
 
     def count(self, name: Counter, n: int = 1, **labels: str) -> None:
         """Pass on."""
-        for observer in self._counting:
+        for observer in self._observers:
             observer.count(name, n, **labels)
 
     def gauge(self, name: Gauge, value: float, **labels: str) -> None:
         """Pass on."""
-        for observer in self._counting:
+        for observer in self._observers:
             observer.gauge(name, value, **labels)
 
     def observe(self, name: Histogram, value: float, **labels: str) -> None:
         """Pass on."""
-        for observer in self._counting:
+        for observer in self._observers:
             observer.observe(name, value, **labels)
 
     def event(self, name: Event, **fields: Field) -> None:

@@ -27,12 +27,10 @@ from woodpecker.app import connect
 from woodpecker.client.client import Client
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.observability.logging import LoggingObserver
-from woodpecker.observability.prometheus import PrometheusObserver
-from woodpecker.observability.several import Several
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.exposition import tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
+from woodpecker.server.tally import Tally
 
 CLOSE_TIMEOUT_S = 20.0
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -110,7 +108,8 @@ class Process(Generic[Facts]):
         self.base = base
         self.runtime = SystemRuntime()
         self.registry = CollectorRegistry()
-        self.observer = Several(LoggingObserver(base.area), PrometheusObserver(self.registry))
+        self.observer = Tally(base.area, self.runtime.now_us() / 1e6)
+        self.registry.register(self.observer)
         self.parts = AsyncExitStack()
         self.http = ""
         self.error: WoodpeckerError | None = None

@@ -1,0 +1,106 @@
+"""The observer of a server: events go to its log, and numbers stay plain numbers until Prometheus asks.
+
+It shows the series of ``PrometheusObserver``. A block reports a dozen numbers, and the metrics of Prometheus' library
+take seven calls and a lock for each.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from itertools import accumulate
+from typing import Any
+
+from prometheus_client import Metric
+from prometheus_client.registry import Collector
+from prometheus_client.utils import INF, floatToGoString
+
+from woodpecker.observability.base import Field
+from woodpecker.observability.logging import LoggingObserver
+from woodpecker.observability.names import Counter, Event, Gauge, Histogram
+from woodpecker.observability.prometheus import EVENTS, PREFIX
+
+Series = tuple[Any, ...]  # a name, then its labels as pairs
+
+
+class _Spread:
+    """One series of a histogram."""
+
+    __slots__ = ("bounds", "counts", "total")
+
+    def __init__(self, name: Histogram) -> None:
+        self.bounds = (*name.buckets, INF)
+        self.counts = [0] * len(self.bounds)
+        self.total = 0.0
+
+
+class Tally(LoggingObserver, Collector):
+    """See the module. The event loop counts; any thread may collect. ``created_s``: since 1970."""
+
+    def __init__(self, area: str, created_s: float) -> None:
+        super().__init__(area)
+        self._created_s = created_s
+        self._numbers: defaultdict[Series, float] = defaultdict(float)
+        self._numbers.update({(name,): 0.0 for name in (*Counter, *Gauge) if not name.labels})
+        self._spreads: dict[Series, _Spread] = {
+            (name,): _Spread(name) for name in Histogram if not name.labels
+        }
+        self._events: defaultdict[Event, int] = defaultdict(int)
+
+    def count(self, name: Counter, n: int = 1, **labels: str) -> None:
+        """Add to a counter."""
+        self._numbers[name, *labels.items()] += n
+
+    def gauge(self, name: Gauge, value: float, **labels: str) -> None:
+        """Set a gauge."""
+        self._numbers[name, *labels.items()] = value
+
+    def observe(self, name: Histogram, value: float, **labels: str) -> None:
+        """Add to a histogram."""
+        series = name, *labels.items()
+        spread = self._spreads.get(series)
+        if spread is None:
+            spread = self._spreads[series] = _Spread(name)
+        spread.counts[bisect_left(spread.bounds, value)] += 1
+        spread.total += value
+
+    def event(self, name: Event, **fields: Field) -> None:
+        """Log it, and count it."""
+        super().event(name, **fields)
+        self._events[name] += 1
+
+    def collect(self) -> list[Metric]:
+        """All families as they are now."""
+        families = {
+            name: Metric(PREFIX + name, name.meaning, kind.__name__.lower())
+            for kind in (Counter, Gauge, Histogram)
+            for name in kind
+        }
+        for (name, *labels), value in self._numbers.copy().items():
+            suffix = "_total" if isinstance(name, Counter) else ""
+            families[name].add_sample(PREFIX + name + suffix, _texts(labels), value)
+        for (name, *labels), spread in self._spreads.copy().items():
+            _add_spread(families[name], _texts(labels), spread)
+        events = Metric(*EVENTS, "counter")
+        for event, count in self._events.copy().items():
+            events.add_sample(f"{events.name}_total", {"event": event.value}, count)
+        return [self._with_created(family) for family in (*families.values(), events)]
+
+    def _with_created(self, family: Metric) -> Metric:
+        sums = (f"{family.name}_total", f"{family.name}_sum")
+        for sample in [one for one in family.samples if one.name in sums]:
+            family.add_sample(f"{family.name}_created", sample.labels, self._created_s)
+        return family
+
+
+def _texts(labels: list[tuple[str, object]]) -> dict[str, str]:
+    return {label: str(value) for label, value in labels}
+
+
+def _add_spread(family: Metric, labels: dict[str, str], spread: _Spread) -> None:
+    counts = list(accumulate(spread.counts))
+    for bound, count in zip(spread.bounds, counts, strict=True):
+        text = floatToGoString(bound)  # type: ignore[no-untyped-call]  # it has no types
+        family.add_sample(f"{family.name}_bucket", labels | {"le": text}, count)
+    family.add_sample(f"{family.name}_count", labels, counts[-1])
+    family.add_sample(f"{family.name}_sum", labels, spread.total)
