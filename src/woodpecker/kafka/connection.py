@@ -10,8 +10,9 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from typing import Any, cast
+
+from msgspec import Struct
 
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
@@ -29,15 +30,13 @@ BUFFER_BYTES = 64 << 10
 _log = logging.getLogger("woodpecker.kafka")
 
 
-@dataclass(frozen=True, slots=True)
-class Later:
+class Later(Struct, frozen=True):
     """The request has begun; its answer comes when this is done."""
 
     answer: Coroutine[Any, Any, object]
 
 
-@dataclass(frozen=True, slots=True)
-class Last:
+class Last(Struct, frozen=True):
     """This answer, and the connection ends."""
 
     answer: object
@@ -54,8 +53,7 @@ class HangUp(Exception):
 Answer = Callable[[Request], Awaitable[object]]
 
 
-@dataclass(slots=True, eq=False)
-class _Slot:
+class _Slot(Struct, eq=False):
     """Place of an answer in the order. ``parts`` None: not there yet."""
 
     size: int

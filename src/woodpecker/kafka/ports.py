@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
+from msgspec import Struct
+
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 
 __all__ = [
@@ -136,8 +138,7 @@ class Connection:
     refused: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NewBatch:
+class NewBatch(Struct, frozen=True, kw_only=True):
     """One record batch (magic 2), checked by ``kafka/records.py``.
 
     Attributes:
@@ -156,8 +157,7 @@ class NewBatch:
     sequence: int = -1
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoredBatch:
+class StoredBatch(Struct, frozen=True, kw_only=True):
     """One record batch as consumers get it.
 
     Set its first 8 bytes (base offset) and bytes 12 to 16 (leader epoch) when it is sent: ``data`` has those of
@@ -170,8 +170,7 @@ class StoredBatch:
     data: bytes | memoryview
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fetched:
+class Fetched(Struct, frozen=True, kw_only=True):
     """What a fetch found.
 
     Attributes:

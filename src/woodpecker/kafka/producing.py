@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.login import open_partition
@@ -28,8 +29,7 @@ DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a clien
 EARLY_MAX_COUNT = 20_000  # of one connection
 
 
-@dataclass(slots=True)
-class _Begun:
+class _Begun(Struct):
     """A batch on its way, or refused at once."""
 
     topic: str

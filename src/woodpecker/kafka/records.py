@@ -10,6 +10,8 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.codecs import CODECS, crc32c, decompress
 from woodpecker.kafka.wire.errors import Error
@@ -38,8 +40,7 @@ class BadBatch(Exception):
         self.error = error
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BatchHead:
+class BatchHead(Struct, frozen=True, kw_only=True):
     """What the first 61 bytes say.
 
     Attributes:

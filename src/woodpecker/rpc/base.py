@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Protocol
+
+from msgspec import Struct
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.messages import Reply, Request, Welcome
 from woodpecker.errors import WoodpeckerError
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Struct, frozen=True):
     """A reply and the bytes that came with it; the bytes are the receiver's own."""
 
     message: Reply

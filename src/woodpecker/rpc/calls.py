@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import heapq
 from functools import partial
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from woodpecker.codec.messages import Request
 from woodpecker.errors import Unavailable, WoodpeckerError
@@ -15,7 +16,7 @@ COARSE_MS, FINE_MS = 100, 5  # time-outs are rounded up to these, so that many s
 FINE_BELOW_MS = 1_000
 
 
-class _Call(NamedTuple):
+class _Call(Struct, frozen=True):
     told: Told
     request: type[Request]
     timeout_ms: int

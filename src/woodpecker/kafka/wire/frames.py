@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, Api
 from woodpecker.kafka.wire.errors import Error
@@ -19,8 +20,7 @@ class UnknownVersion(Malformed):
     """A request or a version of it that was not offered: the answer to it has no form."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class Request(Struct, frozen=True, kw_only=True):
     """One request, read whole. ``body``: None where only the versions offered can be answered."""
 
     api: Api

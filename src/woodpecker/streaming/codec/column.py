@@ -8,7 +8,7 @@ them the first offset, if it delivers anything. Fields may be added at the end w
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import Annotated, Any
 
@@ -138,7 +138,7 @@ class _Kind:
 
 
 def _kind(number: int, body: type[Any], wire: type[Any] = _Head) -> _Kind:
-    names = tuple(one.name for one in fields(body))
+    names = body.__struct_fields__
     getter = attrgetter(*names) if names else None
     values = _values_of(getter, len(names))
     if body in _WITH_ROWS:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import fields
 from operator import attrgetter
 from typing import Any
 
@@ -139,7 +138,7 @@ _ROWS: dict[type[Any], type[Any]] = {
 }
 _VALUES = {wire: value for value, wire in _ROWS.items()}
 _FLAT: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {  # of plain values: there may be many
-    kind: attrgetter(*(one.name for one in fields(kind)))
+    kind: attrgetter(*_ROWS[kind].__struct_fields__)
     for kind in (
         values.Position,
         tables.Result,
@@ -161,7 +160,7 @@ def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
         return flat(value)
     row = _ROWS.get(type(value))
     if row is not None:
-        return row(*(to_wire(getattr(value, one.name)) for one in fields(value)))
+        return row(*(to_wire(getattr(value, name)) for name in row.__struct_fields__))
     if isinstance(value, set):
         return sorted(value)
     if isinstance(value, tuple):

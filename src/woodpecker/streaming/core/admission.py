@@ -16,7 +16,9 @@ Everything here judges the fold *as sequenced*, and changes nothing.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+
+from msgspec import Struct, structs
 
 from woodpecker.streaming.core.facts import NO_TXN, Body, Data, Facts, StreamColumn
 from woodpecker.streaming.core.fold import Fold
@@ -31,8 +33,7 @@ PRESSED_MS = 100
 TRUE_FOR_EVER = frozenset({Class.STALE_PRODUCER, Class.ABORTED, Class.MOVED, Class.LATER})
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Asked:
+class Asked(Struct, frozen=True, kw_only=True):
     """A batch as a producer sent it (frames.Batch), with the session it came on."""
 
     producer: str
@@ -52,8 +53,7 @@ class Asked:
     type: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Pressure:
+class Pressure(Struct, frozen=True, kw_only=True):
     """What else speaks against a batch now."""
 
     is_rejecting: bool = False  # the rate is REJECT
@@ -62,8 +62,7 @@ class Pressure:
     refusal: Refusal | None = None  # by a quota
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Admit:
+class Admit(Struct, frozen=True, kw_only=True):
     """Write it: ``data_facts`` makes its facts."""
 
     data: Data  # ``txn`` and ``entries`` are filled in by ``data_facts``
@@ -361,10 +360,10 @@ def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> Facts:
     """The facts of an admitted batch, at the fold's next seq."""
     data = admit.data
     if data.begin:
-        data = replace(data, txn=fold.next_seq)
+        data = structs.replace(data, txn=fold.next_seq)
     elif data.number >= 0:
         txn_id = open_txn(fold, data.producer, data.number)
-        data = replace(data, txn=NO_TXN if txn_id is None else txn_id)
+        data = structs.replace(data, txn=NO_TXN if txn_id is None else txn_id)
     return facts_of(fold, data, tick=tick, limit=limit, vcid=admit.vcid, count=admit.count)
 
 

@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from msgspec import Struct
+
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.facts import (
     AbortTxn,
@@ -32,16 +34,14 @@ from woodpecker.streaming.core.values import Position
 Content = TypeVar("Content")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Piece(Generic[Content]):
+class Piece(Struct, Generic[Content], frozen=True, kw_only=True):
     """Messages of one log batch. ``content`` None: not held; read the batch at ``facts.seq`` again."""
 
     facts: Facts
     content: Content | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Delivery(Generic[Content]):
+class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
     """What is delivered at once, all or nothing.
 
     Plain: message i has position (seq + i, 0) and tick + i. Of a transaction or a record batch of Kafka: (seq, i),

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from woodpecker.streaming.core.groups import Committed, Generation
 
 NO_TXN = -1
@@ -26,8 +28,7 @@ class TableLimits:
 # ------------------------------------------------------------------------------ kinds of batches
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Data:
+class Data(Struct, frozen=True, kw_only=True):
     """Messages of one producer in one channel, of at most one transaction."""
 
     producer: str
@@ -46,8 +47,7 @@ class Data:
     type: str = ""  # of all messages that do not name their own
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Term:
+class Term(Struct, frozen=True, kw_only=True):
     """A new owner, or the same one anew."""
 
     incarnation: str
@@ -55,18 +55,15 @@ class Term:
     limits: TableLimits = TableLimits()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Close:
+class Close(Struct, frozen=True, kw_only=True):
     """The owner leaves; the column's limit is exact."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Limit:
+class Limit(Struct, frozen=True, kw_only=True):
     """Only moves the tick limit."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Create:
+class Create(Struct, frozen=True, kw_only=True):
     """The channel ``vcid`` begins."""
 
     name: str
@@ -74,35 +71,30 @@ class Create:
     retention_bytes: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Delete:
+class Delete(Struct, frozen=True, kw_only=True):
     """The channel ``vcid`` ends; its open transactions are aborted."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Trim:
+class Trim(Struct, frozen=True, kw_only=True):
     """What the channel ``vcid`` delivered below the seq ``before`` is hidden."""
 
     before: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Grant:
+class Grant(Struct, frozen=True, kw_only=True):
     """A named producer's next epoch: the seq of this batch. Aborts the open transactions of older ones."""
 
     producer: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AbortTxn:
+class AbortTxn(Struct, frozen=True, kw_only=True):
     """The owner gives a transaction up; the column's vcid is the transaction's."""
 
     txn: int
     reason: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Broadcast:
+class Broadcast(Struct, frozen=True, kw_only=True):
     """One broadcast on the channel ``vcid``: delivered like a message. ``floor``: lowest unfinished id."""
 
     id: int
@@ -110,13 +102,11 @@ class Broadcast:
     type: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Null:
+class Null(Struct, frozen=True, kw_only=True):
     """Nothing. Also what becomes of a kind that a later version added and that may be passed over."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Records:
+class Records(Struct, frozen=True, kw_only=True):
     """One record batch of a Kafka producer, as it was sent: one entry, ``count`` messages in the channel ``vcid``."""
 
     count: int
@@ -127,39 +117,34 @@ class Records:
     sequence: int = -1  # of its first record
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Cut:
+class Cut(Struct, frozen=True, kw_only=True):
     """Kafka readers see the channel ``vcid`` from ``offset`` on, ours from the batch that holds it: ``before``."""
 
     before: int  # seq
     offset: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Keep:
+class Keep(Struct, frozen=True, kw_only=True):
     """The channel ``vcid`` keeps messages for so long from now on; None: for ever."""
 
     retention_age_s: int | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Commit:
+class Commit(Struct, frozen=True, kw_only=True):
     """Offsets that a consumer group has committed, by vcid; they may be of channels in other logs."""
 
     group: str
     offsets: tuple[tuple[int, Committed], ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Rebalance:
+class Rebalance(Struct, frozen=True, kw_only=True):
     """A group's next generation."""
 
     group: str
     generation: Generation
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Forget:
+class Forget(Struct, frozen=True, kw_only=True):
     """A group's offsets of these vcids go; without any, the whole group."""
 
     group: str
@@ -190,8 +175,7 @@ Body = (
 # --------------------------------------------------------------------------- columns, and facts
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StreamColumn:
+class StreamColumn(Struct, frozen=True, kw_only=True):
     """The stream column of a log batch.
 
     Attributes:
@@ -212,8 +196,7 @@ class StreamColumn:
     offset: int = NO_OFFSET
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class Facts(Struct, frozen=True, kw_only=True):
     """A log batch without its payloads."""
 
     seq: int  # of its first entry

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, fields, replace
 
+from msgspec import structs
+
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import offsets, tables
 from woodpecker.streaming.core.facts import (
@@ -264,7 +266,7 @@ class Fold:
         self._trim(vcid, before)
         known = self.offsets.get(vcid)
         if known is not None and offset > known.start:
-            self.offsets[vcid] = replace(known, start=offset)
+            self.offsets[vcid] = structs.replace(known, start=offset)
 
     def _keep(self, vcid: int, age_s: int | None) -> None:
         known = self.vchannels.get(vcid)
@@ -321,13 +323,13 @@ class Fold:
         if session is None:
             self._make_room(facts.tick)
             session = Session(epoch=data.epoch, last_tick=facts.tick)
-        self.sessions[data.producer] = replace(
+        self.sessions[data.producer] = structs.replace(
             session, last_sequence=data.sequence, last_tick=facts.last_tick
         )
         total = self._transact(facts, data)
         result = tables.result_of(facts, data, total)
         session = self.sessions[data.producer]
-        self.sessions[data.producer] = replace(
+        self.sessions[data.producer] = structs.replace(
             session, results=(*session.results, result)[-tables.KEPT_RESULTS :]
         )
 
@@ -365,7 +367,7 @@ class Fold:
             tick=facts.tick,
         )
         session = self.sessions[data.producer]
-        self.sessions[data.producer] = replace(
+        self.sessions[data.producer] = structs.replace(
             session, last_number=data.number, open=(*session.open, data.txn)
         )
 
@@ -403,7 +405,7 @@ class Fold:
         self.sessions[producer] = (
             fresh
             if known is None
-            else replace(known, epoch=facts.seq, last_tick=facts.tick, last_number=-1)
+            else structs.replace(known, epoch=facts.seq, last_tick=facts.tick, last_number=-1)
         )
 
     def has_room_for_session(self, tick: int) -> bool:

@@ -14,7 +14,7 @@ Sessions of Kafka's producers count records, in each channel for itself.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from msgspec import Struct, structs
 
 from woodpecker.streaming.core.facts import Body, Broadcast, Data, Facts, Records
 
@@ -25,8 +25,7 @@ KEPT_BATCHES = (
 SEQUENCES = 1 << 31  # they begin again at 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Offsets:
+class Offsets(Struct, frozen=True, kw_only=True):
     """Of one channel.
 
     Attributes:
@@ -39,8 +38,7 @@ class Offsets:
     start: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Written:
+class Written(Struct, frozen=True, kw_only=True):
     """A batch of a session: its first sequence, and where it lies."""
 
     sequence: int
@@ -53,8 +51,7 @@ class Written:
         return (self.sequence + self.count) % SEQUENCES
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KafkaSession:
+class KafkaSession(Struct, frozen=True, kw_only=True):
     """One idempotent Kafka producer in one channel; it may have begun anywhere."""
 
     epoch: int
@@ -94,7 +91,7 @@ def went_on(session: KafkaSession | None, facts: Facts, records: Records) -> Kaf
     if session is None or session.epoch != records.epoch:
         return KafkaSession(epoch=records.epoch, last_tick=facts.tick, results=(written,))
     results = (*session.results, written)[-KEPT_BATCHES:]
-    return replace(session, last_tick=facts.tick, results=results)
+    return structs.replace(session, last_tick=facts.tick, results=results)
 
 
 def follows(session: KafkaSession | None, records: Records) -> bool:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+
+from msgspec import Struct, structs
 
 from woodpecker.streaming.core.facts import Data, Facts
 from woodpecker.streaming.core.values import Position
@@ -12,8 +14,7 @@ KEPT_RESULTS = 16  # newest batches of a session whose results are kept for repe
 KEPT_VERDICTS = 64  # newest transactions of a producer whose verdicts are kept
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Result:
+class Result(Struct, frozen=True, kw_only=True):
     """What a batch was answered with. ``seq``, ``tick``: of its first entry; of a commit: effective ones."""
 
     sequence: int
@@ -35,8 +36,7 @@ class Verdict:
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Session:
+class Session(Struct, frozen=True, kw_only=True):
     """One producer, over all its epochs. Sequences go on from epoch to epoch."""
 
     epoch: int
@@ -103,7 +103,7 @@ def with_verdict(session: Session, txn: int, verdict: Verdict) -> Session:
     dropped = session.dropped
     for old in verdicts[:-KEPT_VERDICTS]:
         dropped = max(dropped, order_of(old))
-    return replace(
+    return structs.replace(
         session,
         open=tuple(one for one in session.open if one != txn),
         verdicts=tuple(verdicts[-KEPT_VERDICTS:]),

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
+
+from msgspec import Struct, structs
 
 from woodpecker.streaming.core.facts import Facts
 
@@ -22,8 +23,7 @@ Content = TypeVar("Content")
 SWEEP = 1024  # evicted slots are cut off the list so many at a time
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Slot(Generic[Content]):
+class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
     """One acknowledged batch, or (``facts`` None) an ephemeral at ``tick`` on ``vcid``."""
 
     number: int
@@ -73,7 +73,7 @@ class TailBuffer(Generic[Content]):
         while self.ephemeral_bytes > most_bytes:
             at = self._ephemerals.popleft() - self._base
             slot = self._slots[at]
-            self._slots[at] = replace(slot, content=None, size_bytes=0)
+            self._slots[at] = structs.replace(slot, content=None, size_bytes=0)
             self.size_bytes -= slot.size_bytes
             self.ephemeral_bytes -= slot.size_bytes
             dropped += 1
@@ -112,7 +112,9 @@ class TailBuffer(Generic[Content]):
             slot = self._slots[self._head]
             if slot.facts is not None and slot.end > visible:
                 break
-            self._slots[self._head] = replace(slot, content=None)  # only the list waits for a sweep
+            self._slots[self._head] = structs.replace(
+                slot, content=None
+            )  # only the list waits for a sweep
             self._head += 1
             freed += slot.size_bytes
             if slot.facts is not None:

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from msgspec import Struct, structs
+
 SLEW_DIVISOR = 100  # at most 1 % faster or slower than real time
 MAX_BEHIND_US = 10 * 60_000_000  # a clock further behind the last tick must not open a pchannel
 MOST_LEAD_US = 1_000_000  # ticks further ahead of the clock: what is to be sequenced waits for it
@@ -59,8 +61,7 @@ def next_limit(*, limit: int, last_tick: int, clock_us: int, step_us: int) -> in
     return max(limit, last_tick + 1, clock_us + step_us)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ticks:
+class Ticks(Struct, frozen=True, kw_only=True):
     """The ticks of one term as given away so far.
 
     Attributes:
@@ -103,7 +104,7 @@ class Ticks:
 
     def took(self, tick: int) -> Ticks:
         """After ``tick`` of ``unpersisted`` was given away."""
-        return replace(self, last=tick)
+        return structs.replace(self, last=tick)
 
     def signal(self, first_in_flight: int | None) -> int:
         """The T of a signal: nothing at or below it can still come.

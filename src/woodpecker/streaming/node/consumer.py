@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
+
+from msgspec import structs
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
@@ -388,9 +389,9 @@ class Consumer:
             if content is None:
                 seq = part.facts.seq
                 content = (await self._serving.runs.at(seq, self._serving.line.acked)).holding(seq)
-            pieces.append(replace(part, content=content))
+            pieces.append(structs.replace(part, content=content))
         self._is_completing = False
-        self._deliver(replace(delivery, pieces=tuple(pieces)))
+        self._deliver(structs.replace(delivery, pieces=tuple(pieces)))
 
 
 def _stop_of(stop: Stop, serving: Serving) -> Stop:

@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from woodpecker import LogWriter
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
@@ -34,8 +35,7 @@ COLUMN_MAX_BYTES = 64 << 10  # what the log takes beside a batch
 NOTHING = Messages(payloads=[b""])  # the entry of a batch without messages
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
-class _Waiting:
+class _Waiting(Struct, kw_only=True, eq=False):
     """A batch that is not acknowledged yet, or (``future`` None) an answer behind such batches."""
 
     answer: Answer | None

@@ -7,7 +7,9 @@ looked at.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+from msgspec import Struct, structs
 
 from woodpecker.streaming.core.assembly import Delivery, join
 from woodpecker.streaming.core.facts import Records
@@ -18,8 +20,7 @@ from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Piece, size_o
 from woodpecker.streaming.unpacking import unpacked
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Parcel:
+class Parcel(Struct, frozen=True, kw_only=True):
     """Messages on their way to one consumer, in columns. ``packed``: so many, in one batch of Kafka; 0: it is none."""
 
     seqs: Sequence[int]
@@ -78,7 +79,7 @@ class Parcel:
         if count == len(self.seqs):
             return self, None
         parts = [
-            replace(
+            structs.replace(
                 self,
                 seqs=self.seqs[a:b],
                 indexes=self.indexes[a:b],
@@ -119,7 +120,7 @@ def parcel_of(
     if not chosen:
         return None
     picked = _pick(messages, chosen)
-    return replace(
+    return structs.replace(
         whole,
         seqs=[whole.seqs[index] for index in chosen],
         indexes=[whole.indexes[index] for index in chosen] if whole.indexes else (),

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+
+from msgspec import structs
 
 from woodpecker import Batch
 from woodpecker.streaming.codec.column import decode_column, split_headers
@@ -35,8 +37,8 @@ class Piece:
 
     def at_offset(self, offset: int) -> Piece:
         """The same with an offset: it is from before offsets were counted."""
-        column = replace(self.facts.column, offset=offset)
-        return Piece(replace(self.facts, column=column), self.size_bytes, self.messages)
+        column = structs.replace(self.facts.column, offset=offset)
+        return Piece(structs.replace(self.facts, column=column), self.size_bytes, self.messages)
 
     @property
     def messages(self) -> Messages:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+
+from msgspec import structs
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import Quota, Rules, quotas_of
@@ -53,7 +54,7 @@ class Quotas:
         if rules is None or not rules.quotas or channel is None:
             return found
         refusal = self._problem(rules, channel.name)
-        return found if refusal is None else replace(found, refusal=refusal)
+        return found if refusal is None else structs.replace(found, refusal=refusal)
 
     def _problem(self, rules: Rules, name: str) -> Refusal | None:
         now_ms = self._runtime.monotonic_ms()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+
+from msgspec import structs
 
 from woodpecker.streaming.core.admission import (
     Admit,
@@ -98,4 +100,4 @@ class Pchannel:
             largest_bytes=10,
             grant_tick=self.tick,
         )
-        return replace(asked, **more)  # type: ignore[arg-type]
+        return structs.replace(asked, **more)  # type: ignore[arg-type]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.core.admission import Admit, Asked, Pressure, Refuse, Repeat
@@ -62,7 +62,7 @@ def test_sequences_have_no_gap_and_old_results_are_forgotten(channel: Pchannel) 
     assert (verdict.refusal.kind, verdict.refusal.expected) == (Class.GAP, 17)
     assert verdict.rests_on == channel.fold.next_seq
     assert refused(channel, old) is Class.EXPIRED
-    assert isinstance(channel.judge(replace(old, sequence=1)), Repeat)
+    assert isinstance(channel.judge(structs.replace(old, sequence=1)), Repeat)
 
 
 def test_a_grant_fences_the_older_epoch_and_sequences_go_on(channel: Pchannel) -> None:
@@ -75,7 +75,7 @@ def test_a_grant_fences_the_older_epoch_and_sequences_go_on(channel: Pchannel) -
     assert asked.sequence == 1
     assert asked.epoch > zombie.epoch
     assert isinstance(channel.judge(asked), Admit)
-    assert refused(channel, replace(asked, epoch=asked.epoch + 1)) is Class.MOVED
+    assert refused(channel, structs.replace(asked, epoch=asked.epoch + 1)) is Class.MOVED
 
 
 def test_an_unknown_producer(channel: Pchannel) -> None:
@@ -103,7 +103,7 @@ def test_a_full_table_forgets_only_the_idle_and_takes_no_late_repeat_as_new() ->
     assert list(channel.fold.sessions) == ["b"]
     channel.clock_us = channel.tick + 2000
     assert refused(channel, late) is Class.EXPIRED
-    assert refused(channel, replace(late, sequence=1)) is Class.EXPIRED
+    assert refused(channel, structs.replace(late, sequence=1)) is Class.EXPIRED
     assert isinstance(channel.judge(channel.asked("c")), Admit)
 
 
@@ -197,5 +197,5 @@ def test_ends_of_transactions_pass_reject_and_a_full_queue(channel: Pchannel) ->
     pressure = Pressure(is_rejecting=True, room_bytes=0)
     assert refused(channel, channel.asked(number=0), pressure) is Class.LATER
     end = channel.asked(number=0, commit=True, count=0, size_bytes=0)
-    assert refused(channel, end, replace(pressure, control_room_bytes=0)) is Class.LATER
+    assert refused(channel, end, structs.replace(pressure, control_room_bytes=0)) is Class.LATER
     assert isinstance(channel.send(end, pressure), Facts)

@@ -11,6 +11,8 @@ from array import array
 from dataclasses import replace
 from itertools import count
 
+from msgspec import structs
+
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.marks import APART_BYTES, Marking, Part
@@ -52,8 +54,8 @@ async def _read(life: Life, begin: int) -> Part:
                 facts = piece.facts
                 vcid, brought = facts.column.vcid, delivered(facts.column.body, facts.count)
                 if brought and vcid in counts and begin <= facts.seq < end:
-                    column = replace(facts.column, offset=counts[vcid])
-                    marking.add(replace(facts, column=column), piece.size_bytes)
+                    column = structs.replace(facts.column, offset=counts[vcid])
+                    marking.add(structs.replace(facts, column=column), piece.size_bytes)
                     counts[vcid] += brought
                 looked += 1
                 if looked % PIECES_A_TURN == 0:

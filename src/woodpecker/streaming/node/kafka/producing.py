@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.ports import Connection, NewBatch, Refused
@@ -25,8 +26,7 @@ from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES
 LATER_MS = 100
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Sent:
+class _Sent(Struct, frozen=True, kw_only=True):
     """One batch, and where its answer goes."""
 
     vcid: int

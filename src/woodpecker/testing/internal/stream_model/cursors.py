@@ -11,6 +11,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from woodpecker.streaming.core.acks import Acks, Range
 from woodpecker.streaming.core.admission import facts_of
 from woodpecker.streaming.core.assembly import Assembly
@@ -32,14 +34,14 @@ def _story() -> list[Facts]:
     """Begin (2), plain (3), commit (4), plain (5): messages at (3, 0), (4, 0), (4, 1), (5, 0)."""
     plain = Data(producer="p", epoch=0, sequence=0)
     begin = Data(producer="a", epoch=0, sequence=0, txn=2, number=0, begin=True)
-    commit = replace(begin, sequence=1, begin=False, commit=True, entries=2)
+    commit = structs.replace(begin, sequence=1, begin=False, commit=True, entries=2)
     bodies: list[tuple[Body, int]] = [
         (Term(incarnation="i"), 0),
         (Create(name="ch"), 1),
         (begin, 1),
         (plain, 1),
         (commit, 1),
-        (replace(plain, sequence=1), 1),
+        (structs.replace(plain, sequence=1), 1),
     ]
     fold, story = Fold(), []
     for tick, (body, vcid) in enumerate(bodies):

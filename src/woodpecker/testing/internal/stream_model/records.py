@@ -11,6 +11,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from woodpecker.streaming.core.admission import Pressure, Refuse, facts_of
 from woodpecker.streaming.core.facts import Body, Commit, Create, Facts, Records, Term
 from woodpecker.streaming.core.fold import Fold
@@ -102,7 +104,7 @@ class CountsBatches(Fold):
         before = self.offsets.get(facts.column.vcid)
         super().apply(facts)
         if before is not None and isinstance(facts.column.body, Records):
-            self.offsets[facts.column.vcid] = replace(before, next=before.next + 1)
+            self.offsets[facts.column.vcid] = structs.replace(before, next=before.next + 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

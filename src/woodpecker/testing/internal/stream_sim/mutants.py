@@ -10,6 +10,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from msgspec import structs
+
 from woodpecker.core import transitions
 from woodpecker.streaming import guard
 from woodpecker.streaming.client import consumer as client_consumer
@@ -98,7 +100,7 @@ def stream_suppresses_by_own_seq() -> Patches:
     def counted(self: Any, delivery: Any) -> Any:
         if delivery.is_txn and not delivery.is_joined:
             count = sum(piece.facts.messages for piece in delivery.pieces)
-            delivery = replace(delivery, count=count)
+            delivery = structs.replace(delivery, count=count)
         return deliver(self, delivery)
 
     return [(Assembly, "_hold", skips), (Assembly, "_delivered", counted)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec import structs
 
 from woodpecker.streaming.core.admission import Asked, Refuse, gone
 from woodpecker.streaming.core.facts import Facts
@@ -28,7 +28,7 @@ def transaction_first(fold: Fold, asked: Asked, tick: int) -> Verdict:
     """The transaction is judged before the session: a repeated commit finds it decided."""
     session = fold.sessions.get(asked.producer)
     if session is not None and not asked.begin and asked.number >= 0 and not session.open:
-        asked = replace(asked, sequence=session.last_sequence + 1)
+        asked = structs.replace(asked, sequence=session.last_sequence + 1)
     return judged(fold, asked, tick)
 
 
@@ -44,7 +44,7 @@ def gaps_admitted(fold: Fold, asked: Asked, tick: int) -> Verdict:
     session = fold.sessions.get(asked.producer)
     expected = 0 if session is None else session.last_sequence + 1
     if asked.sequence > expected:
-        asked = replace(asked, sequence=expected)
+        asked = structs.replace(asked, sequence=expected)
     return judged(fold, asked, tick)
 
 
@@ -55,7 +55,7 @@ class CountedEpochs(Fold):
         known = self.sessions.get(producer)
         super()._grant(facts, producer)
         epoch = 1 if known is None else known.epoch + 1
-        self.sessions[producer] = replace(self.sessions[producer], epoch=epoch)
+        self.sessions[producer] = structs.replace(self.sessions[producer], epoch=epoch)
 
 
 class ForgetsYoung(Fold):
@@ -75,7 +75,7 @@ class LateAborts(Fold):
             return
         session = self.sessions[txn.producer]
         verdicts = {order_of(verdict): verdict for verdict in session.verdicts}
-        self.sessions[txn.producer] = replace(session, verdicts=tuple(verdicts.values()))
+        self.sessions[txn.producer] = structs.replace(session, verdicts=tuple(verdicts.values()))
         if position is not None:
             self.open[txn_id] = txn
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from msgspec import structs
+
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.ticks.model import RULES, Setup, TicksModel
@@ -31,7 +33,9 @@ def above_the_limit(ticks: Ticks, clock: int) -> int | None:
 
 def after_the_close(ticks: Ticks, clock: int) -> int | None:
     """The limit is that of before the close record."""
-    return replace(ticks, is_closed=False, limit=ticks.limit + ticks.is_closed).unpersisted(clock)
+    return structs.replace(ticks, is_closed=False, limit=ticks.limit + ticks.is_closed).unpersisted(
+        clock
+    )
 
 
 def at_the_first_in_flight(ticks: Ticks, first: int | None) -> int:
