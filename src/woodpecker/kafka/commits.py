@@ -136,7 +136,8 @@ async def fetch(tools: Tools, request: OffsetFetchRequest) -> Later:
     Any member answers, and goes on asking while a home moves or the store is away: after an error librdkafka would
     stay in the group, never ask again and read nothing. Heartbeats behind this request count meanwhile.
     """
-    return Later(_fetch(tools, request))
+    task = tools.runtime.spawn(_fetch(tools, request), "kafka committed offsets")
+    return Later([task], task.result)
 
 
 async def _fetch(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:

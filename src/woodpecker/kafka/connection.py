@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, cast
 
 from msgspec import Struct
@@ -25,15 +26,18 @@ HELD_MAX_COUNT = 1000
 FIRST_REQUEST_S = (
     30.0  # who has asked for nothing by then goes, so that silent ones keep nobody out
 )
-BUFFER_BYTES = 64 << 10
+BUFFER_BYTES = 256 << 10  # shared by all connections
+KEPT_BYTES = 64 << 10  # at least, for a frame that is not whole
+GROWTH = 4
 
 _log = logging.getLogger("woodpecker.kafka")
 
 
 class Later(Struct, frozen=True):
-    """The request has begun; its answer comes when this is done."""
+    """The request has begun; ``answer`` gives its answer once all of ``waits`` are done."""
 
-    answer: Coroutine[Any, Any, object]
+    waits: list[asyncio.Future[Any]]
+    answer: Callable[[], object]
 
 
 class Last(Struct, frozen=True):
@@ -103,7 +107,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.session.is_private = transport.get_extra_info("ssl_object") is not None
         self._writable.set()
         self._connections.add(self)
-        self._worker = self._spawn(self._work(), "serve")
+        self._worker = self._runtime.spawn(self._work(), "kafka serve")
+        self._worker.add_done_callback(self._done)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self)
@@ -165,7 +170,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._buffer = self._received
         elif self._buffer is self._received or begin or rest == len(self._buffer):
             kept = memoryview(self._buffer)[begin : self._filled]
-            self._buffer = bytearray(max(BUFFER_BYTES, 2 * rest))
+            whole = self._size_at(begin) if rest >= SIZE.size else 0
+            self._buffer = bytearray(max(KEPT_BYTES, min(whole, GROWTH * rest)))
             self._buffer[:rest] = kept
         self._filled = rest
 
@@ -190,7 +196,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._slots.append(slot)
                 answer = await self._answer(request)
                 if isinstance(answer, Later):
-                    self._spawn(self._finish(slot, request, answer.answer), "answer")
+                    self._finish(slot, request, answer)
                 else:
                     self._fill(slot, request, answer)
                     # Others get their turn, and a client that does not read is noticed.
@@ -198,13 +204,21 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except HangUp as error:
             self._hang_up(error)
 
-    async def _finish(
-        self, slot: _Slot, request: Request, answer: Coroutine[Any, Any, object]
-    ) -> None:
+    def _finish(self, slot: _Slot, request: Request, later: Later, _: object = None) -> None:
+        """By callbacks: a task for each request would cost more than reading the request does."""
+        while later.waits:
+            future = later.waits.pop()
+            if not future.done():
+                future.add_done_callback(partial(self._finish, slot, request, later))
+                return
         try:
-            self._fill(slot, request, await answer)
+            self._fill(slot, request, later.answer())
         except HangUp as error:
             self._hang_up(error)
+        except asyncio.CancelledError:  # the process ends
+            self.close()
+        except Exception as bug:  # noqa: BLE001  it costs this connection
+            self._fail(bug)
 
     def _fill(self, slot: _Slot, request: Request, body: object) -> None:
         if isinstance(body, Last):
@@ -248,12 +262,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _spawn(self, work: Coroutine[Any, Any, None], what: str) -> asyncio.Task[None]:
-        task = self._runtime.spawn(work, f"kafka {what}")
-        task.add_done_callback(self._done)
-        return task
-
     def _done(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("an answer to a Kafka client failed", exc_info=error)
-            self.close()
+        if not task.cancelled() and (bug := task.exception()) is not None:
+            self._fail(bug)
+
+    def _fail(self, bug: BaseException) -> None:
+        _log.error("an answer to a Kafka client failed", exc_info=bug)
+        self.close()

@@ -9,7 +9,8 @@ this lives on one event loop, and nothing here is thread-safe.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
@@ -203,7 +204,7 @@ class Partition(Protocol):
     def end(self) -> int:
         """The end of what is acknowledged, without a proof that nobody else leads: for lag and metrics."""
 
-    def produce(self, batch: NewBatch, connection: Connection) -> Awaitable[int]:
+    def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
         """Write a batch; its base offset, once it is durable. A repeat gets the offset of the first time.
 
         Batches are written in the order of the calls; nothing is awaited before this returns. An unanswered call

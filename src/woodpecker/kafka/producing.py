@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import asyncio
+from functools import partial
 
 from msgspec import Struct
 
@@ -34,7 +35,7 @@ class _Begun(Struct):
 
     topic: str
     index: int
-    offset: Awaitable[int] | None = None
+    offset: asyncio.Future[int] | None = None
     error: Error = Error.NONE
     message: str | None = None
 
@@ -50,7 +51,8 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
                 one.error = Error.INVALID_REQUIRED_ACKS
             else:
                 await _begin(tools, one, partition)
-    return Later(_finish(request.acks, begun))
+    waits = [one.offset for one in begun if one.offset is not None]
+    return Later(waits, partial(_finish, request.acks, begun))
 
 
 async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
@@ -94,10 +96,10 @@ async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
     return partition
 
 
-async def _finish(acks: int, begun: list[_Begun]) -> ProduceResponse | Silence:
+def _finish(acks: int, begun: list[_Begun]) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
-        topics.setdefault(one.topic, []).append(await _finish_one(one))
+        topics.setdefault(one.topic, []).append(_finish_one(one))
     if acks == 0:
         failed = [one for one in begun if one.error]
         if failed:  # the only way to tell a client that listens to no answer
@@ -110,10 +112,10 @@ async def _finish(acks: int, begun: list[_Begun]) -> ProduceResponse | Silence:
     return ProduceResponse(responses=responses)
 
 
-async def _finish_one(one: _Begun) -> ProducePartitionResponse:
+def _finish_one(one: _Begun) -> ProducePartitionResponse:
     if one.offset is not None:
         try:
-            return ProducePartitionResponse(index=one.index, base_offset=await one.offset)
+            return ProducePartitionResponse(index=one.index, base_offset=one.offset.result())
         except Refused as error:
             one.error, one.message = error_of(error), error.message
     return ProducePartitionResponse(

@@ -9,7 +9,7 @@ from msgspec import Struct
 from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, Api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
-from woodpecker.kafka.wire.tables import Frame, Malformed, Part, decode, encode, writer
+from woodpecker.kafka.wire.tables import Frame, Malformed, Part, encode, reader, writer
 
 SIZE = struct.Struct(">i")
 _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client's name
@@ -41,7 +41,7 @@ def read_request(data: memoryview) -> Request:
     if api is None or not api.first <= version <= api.last:
         name = f"request {key}" if api is None else api.name
         raise UnknownVersion(f"{name} version {version} of client {client!r} was not offered")
-    body = decode(api.request, version, data[frame.at :])
+    body = reader(api.request, version)(frame)
     return Request(api=api, version=version, correlation=correlation, client=client, body=body)
 
 

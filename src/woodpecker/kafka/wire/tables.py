@@ -15,6 +15,7 @@ import types
 import typing
 from collections.abc import Callable, Sequence
 from dataclasses import MISSING, Field, dataclass, field, fields
+from operator import attrgetter
 from typing import Annotated, Any, TypeVar, Union, dataclass_transform
 
 T = TypeVar("T")
@@ -96,12 +97,18 @@ _readers: dict[tuple[type, int], Read] = {}
 
 
 def _make_reader(cls: type[T], version: int) -> Callable[[Frame], T]:
-    steps = [(names, _read_run(kinds)) for names, kinds in _runs(cls, version)]
+    steps = [
+        (names, struct.Struct(">" + "".join(kinds)) if _is_fixed(kinds[0]) else _read_one(kinds[0]))
+        for names, kinds in _runs(cls, version)
+    ]
 
     def read(frame: Frame) -> T:
         values: dict[str, Any] = {}
         for names, step in steps:
-            values.update(zip(names, step(frame), strict=True))
+            if isinstance(step, struct.Struct):
+                values.update(zip(names, step.unpack(frame.take(step.size)), strict=True))
+            else:
+                values[names[0]] = step(frame)
         return cls(**values)
 
     return read
@@ -110,19 +117,6 @@ def _make_reader(cls: type[T], version: int) -> Callable[[Frame], T]:
 def decode(cls: type[T], version: int, data: memoryview) -> T:
     """A whole message from its bytes; what follows it is ignored, as Kafka does. Raises: Malformed."""
     return reader(cls, version)(Frame(data))
-
-
-def _read_run(kinds: Sequence[Any]) -> Callable[[Frame], Sequence[Any]]:
-    """For neighbours of fixed size: one struct; for any other member: a reader of its own."""
-    if _is_fixed(kinds[0]):
-        layout = struct.Struct(">" + "".join(kinds))
-
-        def read_fixed(frame: Frame) -> Sequence[Any]:
-            return layout.unpack(frame.take(layout.size))
-
-        return read_fixed
-    read = _read_one(kinds[0])
-    return lambda frame: (read(frame),)
 
 
 def _read_one(kind: Any) -> Read:  # noqa: ANN401  a code, a message, or a tuple of these
@@ -204,11 +198,11 @@ _writers: dict[tuple[type, int], Write] = {}
 
 
 def _make_writer(cls: type[T], version: int) -> Callable[[list[Part], T], None]:
-    steps = [_write_run(names, kinds) for names, kinds in _runs(cls, version)]
+    steps = [(attrgetter(*names), _write_run(kinds)) for names, kinds in _runs(cls, version)]
 
     def write(out: list[Part], value: T) -> None:
-        for step in steps:
-            step(out, value)
+        for get, put in steps:
+            put(out, get(value))
 
     return write
 
@@ -220,16 +214,12 @@ def encode(value: object, version: int) -> list[Part]:
     return out
 
 
-def _write_run(names: Sequence[str], kinds: Sequence[Any]) -> Write:
-    if _is_fixed(kinds[0]):
-        pack = struct.Struct(">" + "".join(kinds)).pack
-
-        def write_fixed(out: list[Part], value: object) -> None:
-            out.append(pack(*[getattr(value, name) for name in names]))
-
-        return write_fixed
-    write, name = _write_one(kinds[0]), names[0]
-    return lambda out, value: write(out, getattr(value, name))
+def _write_run(kinds: Sequence[Any]) -> Write:
+    """For one member, or for a tuple of neighbours of fixed size."""
+    if len(kinds) == 1:
+        return _write_one(kinds[0])
+    pack = struct.Struct(">" + "".join(kinds)).pack
+    return lambda out, values: out.append(pack(*values))
 
 
 def _write_one(kind: Any) -> Write:  # noqa: ANN401

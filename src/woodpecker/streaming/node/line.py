@@ -73,11 +73,11 @@ class Line:
         self.ticks = ticks
         self.acked = fold.next_seq  # all below is acknowledged
         self.queued_bytes = 0
-        self.proven_us = self.monotonic_us_of(runtime)  # the log was surely ours then
+        self._runtime = runtime
+        self.proven_us = self.monotonic_us  # the log was surely ours then
         self.ended: WoodpeckerError | None = None
         self.refused = ""  # why the newest batch was refused by a log without room; "": it was not
         self._writer = writer
-        self._runtime = runtime
         self._clock = TickClock(at_us=ticks.last + 1, monotonic_us=self.proven_us)
         self._step_us = step_us
         self._on_acked = on_acked
@@ -89,15 +89,10 @@ class Line:
 
     # --- time ---
 
-    @staticmethod
-    def monotonic_us_of(runtime: Runtime) -> int:
-        """The monotonic clock in microseconds."""
-        return int(runtime.monotonic_ms() * 1000)
-
     @property
     def monotonic_us(self) -> int:
-        """Now."""
-        return self.monotonic_us_of(self._runtime)
+        """The monotonic clock in microseconds."""
+        return int(self._runtime.monotonic_ms() * 1000)
 
     @property
     def clock_us(self) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -43,7 +44,7 @@ class LedPartition:
         """The end of what is acknowledged, without a proof."""
         return self._view.end
 
-    def produce(self, batch: NewBatch, connection: Connection) -> Awaitable[int]:
+    def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
         """Write a batch; its base offset, once it is durable."""
         return self._producing.put(self.vcid, batch, connection)
 

@@ -12,7 +12,7 @@ from collections import deque
 from msgspec import Struct
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
-from woodpecker.kafka.ports import Connection, NewBatch, Refused
+from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.facts import Facts, Records
@@ -47,7 +47,6 @@ class Producing:
     def put(self, vcid: int, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
         """Write it after all that came before; its base offset once it is durable. Raises: Refused."""
         done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        done.add_done_callback(_looked_at)
         records = Records(
             count=batch.count,
             size_bytes=len(batch.data),
@@ -152,6 +151,7 @@ class Producing:
         self._hold_back(sent, refusal)
         if not sent.done.done():
             sent.done.set_exception(refused(refusal))
+            sent.done.exception()  # its client may have gone
 
     def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
         """What follows a batch that comes again has to wait for it. **P**"""
@@ -165,9 +165,3 @@ class Producing:
 
 def _cost_of(sent: _Sent) -> int:
     return sent.records.size_bytes + ENTRY_OVERHEAD_BYTES
-
-
-def _looked_at(done: asyncio.Future[int]) -> None:
-    """Nobody waits for the answer to ``acks=0``."""
-    if not done.cancelled() and isinstance(done.exception(), Refused):
-        return
