@@ -6,7 +6,8 @@ Small payloads are joined; large ones are copied one by one into the buffer the 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain
 
 from msgspec import Struct
 
@@ -30,6 +31,7 @@ from woodpecker.core.batcher import Draft
 from woodpecker.errors import InvalidRequest
 
 _COPY_ONCE_BYTES = 8 << 10  # mean payload from which copying each beats join and copy
+_JOINED_BYTES = 64 << 10
 
 Allocate = Callable[[int], memoryview | None]
 
@@ -150,19 +152,24 @@ def _fill(
         _check_bytes("body", len(buffer) - HEADER_BYTES, raw_bytes)
         return buffer
     buffer = buffer[: HEADER_BYTES + raw_bytes]
-    if draft.payload_bytes < _COPY_ONCE_BYTES * draft.count:
-        body = b"".join([*front, *draft.payloads])
-        _check_bytes("body", len(body), raw_bytes)
-        buffer[HEADER_BYTES:] = body
-        return buffer
     pos = HEADER_BYTES
-    for part in (b"".join(front), *draft.payloads):
+    for part in chain([b"".join(front)], _parts(draft)):
         flat = memoryview(part).cast("B")
-        end = pos + len(part)
-        _check_bytes("payload", flat.nbytes, len(part))
-        buffer[pos:end] = flat
+        end = pos + len(flat)
+        if end <= len(buffer):
+            buffer[pos:end] = flat
         pos = end
+    _check_bytes("body", pos - HEADER_BYTES, raw_bytes)
     return buffer
+
+
+def _parts(draft: Draft) -> Iterable[Buffer]:
+    """The payloads; small ones joined, a few at a time, so that the copy stays in the processor's cache."""
+    payloads = draft.payloads
+    if draft.payload_bytes >= _COPY_ONCE_BYTES * len(payloads):
+        return payloads
+    step = _JOINED_BYTES * len(payloads) // max(draft.payload_bytes, 1)
+    return (b"".join(payloads[at : at + step]) for at in range(0, len(payloads), step))
 
 
 def _fill_compressed(
