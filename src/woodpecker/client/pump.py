@@ -179,7 +179,6 @@ class Pump:
         dollars = budget(self.chain.options)
         if dollars is not None:
             self._paid_until_ms = paid_until(self._paid_until_ms, sent.sent_ms, dollars)
-        self._show_levels()
         try:
             future = self.chain.submit(block)
         except BaseException as error:
@@ -190,6 +189,7 @@ class Pump:
             self._answered(sent, future)
         else:
             future.add_done_callback(partial(self._answered, sent))
+            self._show_levels()
 
     def _pack(self, draft: Pending) -> PackedBlock | None:
         """The draft's block; None: it was refused and the writer has ended."""

@@ -14,6 +14,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from msgspec import structs
+
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.codec.columns import Headers
 from woodpecker.core.batcher import BatchMark, Draft, HeaderList
@@ -98,14 +100,14 @@ class Queue:
     @property
     def next_seq(self) -> int:
         """The seq of the next entry put in."""
-        self.settle()
+        if self._left != self._granted:
+            self.settle()
         return self._next_seq
 
     @property
     def taken_bytes(self) -> int:
         """Room taken by all that is in the queue or held for those let in."""
-        self.settle()
-        return self._bytes
+        return self._bytes + self._granted - self._left
 
     # --- the quick way ---
 
@@ -174,7 +176,8 @@ class Queue:
 
     def has_room(self, size_bytes: int) -> bool:
         """Whether an item of this size, its overhead included, is admitted now."""
-        return self.taken_bytes == 0 or self.taken_bytes + size_bytes <= self.max_bytes
+        taken = self.taken_bytes
+        return taken == 0 or taken + size_bytes <= self.max_bytes
 
     def check_room(self, size_bytes: int) -> None:
         """Raises: Overloaded: an item of this size, its overhead included, is not admitted now."""
@@ -217,7 +220,7 @@ class Queue:
         draft = self._draft_for(payload_bytes, is_stamped=stamps is not None)
         self._add_columns(draft, len(payloads), headers, stamps)
         if mark is not None:
-            draft.batches.append(_moved(mark, len(draft.payloads)))
+            draft.batches.append(structs.replace(mark, first=len(draft.payloads)))
         draft.payloads.extend(payloads)
         draft.payload_bytes += payload_bytes
         draft.attach(future, result)
@@ -356,17 +359,6 @@ def cost_of(payload_bytes: int, count: int, headers: Sequence[HeaderList] | None
             f"headers of {header_bytes} bytes in one append: at most 64 MiB; use the payload"
         )
     return size + header_bytes
-
-
-def _moved(mark: BatchMark, first: int) -> BatchMark:
-    return BatchMark(
-        first=first,
-        count=mark.count,
-        producer=mark.producer,
-        producer_epoch=mark.producer_epoch,
-        sequence=mark.sequence,
-        column=mark.column,
-    )
 
 
 def as_payload(value: object) -> bytes:

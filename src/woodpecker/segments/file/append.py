@@ -264,7 +264,7 @@ class Appender:
 
     @property
     def is_parked(self) -> bool:
-        return not self.file.is_open
+        return self.file.fd < 0
 
     def park(self) -> bool:
         """Let go of lock, descriptors and mapping; False: a thread is at work on the file.

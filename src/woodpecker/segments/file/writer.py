@@ -241,7 +241,7 @@ class FileWriter:
 
     def _make_usable(self) -> None:
         """Have the files open, and be the last one to be parked. Raises: OSError."""
-        if self._failure is None:
+        if self._failure is None and self._appender.is_parked:
             self._unpark()
         if self._failure is None:
             self._disk.used(self)

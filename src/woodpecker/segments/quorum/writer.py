@@ -149,7 +149,7 @@ class QuorumSegmentWriter:
             return 0 if self._is_doomed() else 1
         window = PRESSED_WINDOW_BYTES if self._is_pressed() else WINDOW_BYTES
         has_room = self._open_bytes + self.cut_bytes <= window and count < WINDOW_BLOCKS
-        if pipeline.lost and self._is_doomed():
+        if self._is_doomed():
             return count
         return count + 1 if has_room else count
 
@@ -477,7 +477,8 @@ class QuorumSegmentWriter:
 
     def _is_doomed(self) -> bool:
         """Whether the next block could never be confirmed."""
-        return not rules.can_confirm(self.pipeline, self.pipeline.sent + 1)
+        pipeline = self.pipeline
+        return bool(pipeline.lost) and not rules.can_confirm(pipeline, pipeline.sent + 1)
 
     def _is_pressed(self) -> bool:
         return any(pipe.peer.pressure and not pipe.is_lost for pipe in self._pipes)
