@@ -146,6 +146,14 @@ class Flight:
             self.waiting.append(draft)
         return self.waiting[-1]
 
+    def open_for(self, size_bytes: int) -> Draft | None:
+        """The last draft, if it takes a plain message of that size and stays open."""
+        if not self.waiting:
+            return None
+        tail = self.waiting[-1]
+        is_plain = tail.is_open and tail.txn == NO_TXN and not tail.ephemeral
+        return tail if is_plain and tail.size_bytes + size_bytes < CUT_BYTES else None
+
     @property
     def is_empty(self) -> bool:
         """Whether nothing is on its way."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from reprlib import repr as brief
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.values import Position, Properties, Where
@@ -152,6 +152,12 @@ Item = Message | bytes
 def as_item(item: Payload | Message) -> Item:
     """What users give, as it waits to be sent. Raises: InvalidRequest."""
     return item if isinstance(item, Message | bytes) else Message(item)
+
+
+def as_items(items: Iterable[Payload | Message]) -> list[Item]:
+    """The same of many; no Python code runs for each where all are bytes. Raises: InvalidRequest."""
+    found: list[Any] = list(items)
+    return found if PLAIN.issuperset(map(type, found)) else list(map(as_item, found))
 
 
 def as_message(item: Payload | Message) -> Message:

@@ -24,7 +24,7 @@ from woodpecker.streaming.client.messages import (
     PropertyInput,
     Text,
     as_bytes,
-    as_item,
+    as_items,
     as_message,
     checked_size,
 )
@@ -180,7 +180,7 @@ class Producer:
 
         At most 16 MiB. Returns: their positions; [] for ephemeral ones. Else as ``send``.
         """
-        batch = list(map(as_item, messages))
+        batch = as_items(messages)
         session = self.session
         if not batch:
             return []
@@ -209,6 +209,8 @@ class Producer:
         message = self.message(payload, key, properties, type)
         session = self.session
         session.check()
+        if isinstance(message, bytes) and (joined := session.join(message)) is not None:
+            return joined
         if self._is_large(message):
             raise InvalidRequest(
                 f"{as_message(message)!r} is too large to be submitted: use send()"

@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from copy import copy
 from enum import Enum, auto
+from typing import Any
 
 from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import as_error, unknown, unwritten
 from woodpecker.streaming.client.flight import NO_TXN, Draft, Flight
-from woodpecker.streaming.client.messages import Item
+from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
 from woodpecker.streaming.client.room import Room
 from woodpecker.streaming.core.refusals import Class, Refusal
 from woodpecker.streaming.core.values import Position, positions
@@ -126,6 +127,10 @@ class Session:
         self.attach_at_ms = 0.0
         self._env = env
         self._wake = wake
+        limits = env.settings
+        self._join_bytes = min(
+            limits.message_max_bytes, limits.batch_max_bytes, limits.chunk_from_bytes
+        )
         self._next_txn = 0
         self._slots = asyncio.Semaphore(env.settings.transactions_per_session)
 
@@ -165,6 +170,18 @@ class Session:
         first = len(tail.messages) - added
         tail.waiters.append(Waiter(future, first, count))
         self._wake(self)
+        return future
+
+    def join(self, payload: bytes) -> asyncio.Future[Any] | None:
+        """Add a payload to the batch that waits already; None: it needs a draft of its own. The hot path."""
+        size_bytes = len(payload) + MESSAGE_OVERHEAD_BYTES
+        tail = self.flight.open_for(size_bytes)
+        if tail is None or size_bytes > self._join_bytes or not self.room.take(size_bytes):
+            return None
+        future: asyncio.Future[Any] = self.opened.get_loop().create_future()
+        tail.waiters.append(Waiter(future, len(tail.messages), None))
+        tail.messages.append(payload)
+        tail.size_bytes += size_bytes
         return future
 
     async def flush(self) -> None:

@@ -6,8 +6,11 @@ looked at.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import accumulate, repeat
+from operator import add
 
 from msgspec import Struct, structs
 
@@ -16,7 +19,7 @@ from woodpecker.streaming.core.facts import Records
 from woodpecker.streaming.core.filters import matches
 from woodpecker.streaming.core.values import ANYTHING, EndForm, Properties, Stop, Where
 from woodpecker.streaming.frames import Data, Messages
-from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Piece, size_of
+from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Piece, size_of, size_of_pairs
 from woodpecker.streaming.unpacking import unpacked
 
 
@@ -57,18 +60,13 @@ class Parcel(Struct, frozen=True, kw_only=True):
         """What fits in ``credit_bytes``, and the rest."""
         if self.cost_bytes <= credit_bytes:
             return self, None
-        fitting, cost = 0, 0
-        while fitting < len(self.seqs):
-            more = size_of(_cut(self.messages, fitting, fitting + 1)) + ENTRY_OVERHEAD_BYTES
-            if cost + more > credit_bytes:
-                break
-            fitting, cost = fitting + 1, cost + more
-        return self.divide(fitting, cost)
+        costs = list(accumulate(_costs(self.messages), initial=0))
+        fitting = bisect_right(costs, credit_bytes, lo=1) - 1
+        return self.divide(fitting, costs[fitting])
 
     def first(self) -> tuple[Parcel, Parcel | None]:
         """Its first message, whatever it costs, and the rest."""
-        cost = size_of(_cut(self.messages, 0, 1)) + ENTRY_OVERHEAD_BYTES
-        head, rest = self.divide(1, cost)
+        head, rest = self.divide(1, next(_costs(self.messages)))
         assert head is not None
         return head, rest
 
@@ -150,6 +148,16 @@ def _packed(delivery: Delivery[Piece]) -> Parcel | None:
 def cost_of(messages: Messages) -> int:
     """What messages take of a consumer's credit."""
     return size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages)
+
+
+def _costs(messages: Messages) -> Iterator[int]:
+    """The same of each message."""
+    costs = map(add, map(len, messages.payloads), repeat(ENTRY_OVERHEAD_BYTES))
+    if messages.keys:
+        costs = map(add, costs, map(len, messages.keys))
+    if messages.properties:
+        costs = map(add, costs, map(size_of_pairs, messages.properties))
+    return costs
 
 
 def whole_of(delivery: Delivery[Piece]) -> Parcel:

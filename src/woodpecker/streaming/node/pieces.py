@@ -92,9 +92,12 @@ def size_of(messages: Messages) -> int:
     size = sum(map(len, messages.payloads))
     if messages.keys:
         size += sum(map(len, messages.keys))
-    for pairs in messages.properties:
-        size += sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
-    return size
+    return size + sum(map(size_of_pairs, messages.properties))
+
+
+def size_of_pairs(pairs: Properties) -> int:
+    """What the properties of one message cost."""
+    return sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
 
 
 def _messages_of(batch: Batch, facts: Facts) -> Messages:

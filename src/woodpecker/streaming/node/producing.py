@@ -33,7 +33,8 @@ from woodpecker.streaming.node.columns import batch_type, headers_of, problem_of
 from woodpecker.streaming.node.life import Life
 from woodpecker.streaming.node.line import Answer, Line, moved, refusal_of
 from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
-from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Ephemeral, size_of
+from woodpecker.streaming.node.parcels import cost_of
+from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.visitor import Visitor
 from woodpecker.streaming.ports import Stream
 
@@ -121,8 +122,11 @@ class Production:
                 await self._answered.wait()
             await self._outbox.wait_below(CREDIT_BYTES)  # the client has to read, too
             if isinstance(frame, frames.Batch):
-                await self._life.wait_for_room(_cost_of(frame))
-            self._take(frame)
+                cost = cost_of(frame.messages)
+                await self._life.wait_for_room(cost)
+                self._batch(frame, cost)
+            else:
+                self._take(frame)
             if self._is_closing:
                 break
         self._is_closing = True
@@ -130,8 +134,6 @@ class Production:
 
     def _take(self, frame: frames.ProduceUp) -> None:
         match frame:
-            case frames.Batch():
-                self._batch(frame)
             case frames.Attach():
                 self._attach(frame)
             case frames.KeepAlive():
@@ -198,10 +200,9 @@ class Production:
 
     # --- batches ---
 
-    def _batch(self, batch: frames.Batch) -> None:
+    def _batch(self, batch: frames.Batch, cost: int) -> None:
         """Judge, sequence, fold, submit: one step. The hot path."""
         life, messages = self._life, batch.messages
-        cost = _cost_of(batch)
         size = cost - ENTRY_OVERHEAD_BYTES * len(messages)
         session = self._sessions.get(batch.session)
         problem, malformed = life.refusal, problem_of(messages, life.settings)
@@ -397,10 +398,6 @@ def _asked(batch: frames.Batch, session: _Session, size: int) -> Asked:
 
 def _largest(messages: frames.Messages) -> int:
     return max(map(len, messages.payloads), default=0)
-
-
-def _cost_of(batch: frames.Batch) -> int:
-    return size_of(batch.messages) + ENTRY_OVERHEAD_BYTES * len(batch.messages)
 
 
 def _ack(batch: frames.Batch, result: Result) -> frames.Ack:

@@ -7,7 +7,6 @@ long as this.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import chain
 
 TAG_BITS = 3
 LENGTH_DELIMITED = 2  # wire type
@@ -37,8 +36,10 @@ def join(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> bytes:
     """
     sizes = list(map(len, payloads))
     heads = {size: head_of(PAYLOADS, size) for size in set(sizes)}
-    parts = list(chain.from_iterable(zip(map(heads.__getitem__, sizes), payloads, strict=True)))
-    size_bytes = sum(map(len, parts))
+    parts = [b""] * (2 * len(sizes))
+    parts[::2] = fronts = list(map(heads.__getitem__, sizes))
+    parts[1::2] = payloads
+    size_bytes = sum(sizes) + len(b"".join(fronts))
     for number, others in reversed(path):
         size_bytes += len(others)
         before = head_of(number, size_bytes) + others
