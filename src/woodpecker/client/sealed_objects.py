@@ -28,6 +28,9 @@ from woodpecker.storage.base import ObjectStore
 
 TAIL_GUESS_BYTES = 64 << 10
 RANGE_BYTES = 8 << 20
+LOCAL_RANGE_BYTES = (
+    1 << 20
+)  # a read costs no money there, and appends wait while a range is checked
 
 OnBlock = Callable[[Block], None]
 
@@ -119,8 +122,9 @@ async def _ranges(
 ) -> AsyncIterator[tuple[int, int, Buffer]]:
     """(first block, offset, bytes) of consecutive ranges from 0 to the index, cut between blocks."""
     index, first, offset = tail.index, 0, 0
+    range_bytes = RANGE_BYTES if objects.local_path(key) is None else LOCAL_RANGE_BYTES
     while offset < tail.footer.index_offset:
-        end = index.run(first, RANGE_BYTES) if first < len(index) else first
+        end = index.run(first, range_bytes) if first < len(index) else first
         until = index.offsets[end] if end < len(index) else tail.footer.index_offset
         data, info = await objects.get(key, start=offset, length=until - offset)
         if info.size != tail.size or len(data) != until - offset:
@@ -150,7 +154,7 @@ def _check_range(
 def check_zero(view: memoryview, offset: int, where: str) -> None:
     """Padding must be zero. Raises: Corrupt, with the byte's place."""
     data = bytes(view)
-    if data.strip(b"\0"):
+    if data != bytes(len(data)):
         at = offset + len(data) - len(data.lstrip(b"\0"))
         raise Corrupt(
             f"{where} byte {at}: padding between blocks is not zero", where=f"{where} byte {at}"
