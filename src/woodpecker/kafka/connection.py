@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
@@ -26,6 +28,7 @@ HELD_MAX_COUNT = 1000
 FIRST_REQUEST_S = (
     30.0  # who has asked for nothing by then goes, so that silent ones keep nobody out
 )
+UNREAD_MS = 30_000  # an answer that its client does not read holds memory for so long
 BUFFER_BYTES = 256 << 10  # shared by all connections
 KEPT_BYTES = 64 << 10  # at least, for a frame that is not whole
 GROWTH = 4
@@ -105,6 +108,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         peer = transport.get_extra_info("peername")
         self.session.host = str(peer[0]) if peer else ""
         self.session.is_private = transport.get_extra_info("ssl_object") is not None
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            with suppress(OSError):  # the client has gone already
+                sock = transport.get_extra_info("socket")
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREAD_MS)
         self._writable.set()
         self._connections.add(self)
         self._worker = self._runtime.spawn(self._work(), "kafka serve")

@@ -78,6 +78,20 @@ async def test_who_never_reads_is_not_read_from(address, log, broker):
     writer.transport.abort()
 
 
+async def test_who_reads_no_answer_goes(address, log, monkeypatch):
+    monkeypatch.setattr(connection, "UNREAD_MS", 300)
+    for number in range(200):
+        await log.create(f"{'x' * 200}{number}", 1, {})
+    _, writer = await connect(address)
+    ask = write_request(3, 8, 1, "deaf", MetadataRequest(topics=None))
+    async with asyncio.timeout(30):
+        while not writer.is_closing():
+            writer.write(ask * 10)
+            await asyncio.sleep(0.1)
+    with pytest.raises(ConnectionError):
+        await writer.wait_closed()
+
+
 async def test_damaged_batches_are_refused_each_by_itself(broker, log):
     rng = random.Random(7)
     await log.create("t", 1, {})
