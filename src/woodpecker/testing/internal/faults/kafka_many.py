@@ -1,6 +1,7 @@
 """A lone ``woodpecker up`` with thousands of partitions and clients of Kafka is killed: when does it serve them all again?
 
-Each client has partitions of its own. It writes to them, reads them and stands still, with a Fetch that waits.
+Each client has partitions of its own. It writes to them and reads them. In the end each also asks as a consumer that
+reads no answer, while more is written than the service keeps in memory.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import asyncio
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import (
     FetchPartition,
     FetchRequest,
@@ -38,6 +41,7 @@ VALUE = b"x" * 10_000
 AT_ONCE = 50  # clients that begin together, as a machine's would
 PAUSE_S = 0.1
 MIB = 1 << 20
+STANDING_ROUNDS = 10  # each writes VALUE to every partition
 
 
 class Alone(ServerProcess):
@@ -94,6 +98,19 @@ class Member:
                 client = None
                 await asyncio.sleep(PAUSE_S)
 
+    async def stand_still(self) -> None:
+        """On a second connection, ask for everything again and again, and read nothing."""
+        _, writer = await asyncio.open_connection(*self._address)
+        self._standing.callback(writer.transport.abort)
+        writer.write(write_request(1, 11, 1, "still", _fetch(self._partitions)) * STANDING_ROUNDS)
+
+    async def write_more(self, turn: asyncio.Semaphore) -> None:
+        """Once more to every partition."""
+        async with turn, KafkaClient(*self._address) as client:
+            unwritten = [*self._partitions]
+            while unwritten:
+                unwritten = await self._write(client, unwritten)
+
     async def leave(self) -> None:
         """Close the connection."""
         await self._standing.aclose()
@@ -110,16 +127,31 @@ class Member:
 
     async def _read(self, client: KafkaClient, partitions: list[int]) -> list[int]:
         """From the beginning on; those of which nothing came."""
-        parts = [
-            FetchPartition(partition=index, fetch_offset=0, partition_max_bytes=MIB)
-            for index in partitions
-        ]
-        topics = [FetchTopic(topic=TOPIC, partitions=parts)]
-        answer = await client.ask(FetchRequest(max_wait_ms=5_000, min_bytes=1, topics=topics))
+        answer = await client.ask(_fetch(partitions))
         found = answer.responses[0].partitions
         read = [one for one in found if any(map(len, one.records))]
         self.lost += sum(one.high_watermark < self._acked[one.partition_index] for one in read)
         return sorted({*partitions} - {one.partition_index for one in read})
+
+
+def _fetch(partitions: Iterable[int]) -> FetchRequest:
+    parts = [
+        FetchPartition(partition=index, fetch_offset=0, partition_max_bytes=MIB)
+        for index in partitions
+    ]
+    topics = [FetchTopic(topic=TOPIC, partitions=parts)]
+    return FetchRequest(max_wait_ms=5_000, min_bytes=1, topics=topics)
+
+
+async def _beside_standing(server: Alone, members: list[Member]) -> list[int]:
+    """Memory after each round of writing, while all consumers stand still."""
+    for member in members:
+        await member.stand_still()
+    turn, memory = asyncio.Semaphore(AT_ONCE), list[int]()
+    for _ in range(STANDING_ROUNDS):
+        await _timed(asyncio.gather(*(member.write_more(turn) for member in members)))
+        memory.append(server.memory_mib)
+    return memory
 
 
 async def many(
@@ -155,6 +187,9 @@ async def many(
                 report.fail("loss", f"{lost} partitions end before what was acknowledged")
             elif served_s > SERVED_S:
                 report.fail("served again", f"took {served_s} s, more than {SERVED_S:.0f}")
+        report.details["memory, MiB (consumers stand still)"] = await _beside_standing(
+            server, members
+        )
     finally:
         for member in members:
             await member.leave()
