@@ -1,10 +1,14 @@
-"""What `deploy/` names is there: metrics of rules and dashboard, flags of the command lines."""
+"""What `deploy/` names is there: metrics of rules and dashboard, flags of the command lines. Validators accept it."""
 
 from __future__ import annotations
 
 import json
 import re
+import shutil
+import subprocess
+import sys
 
+import pytest
 from tests.docs.pages import ROOT
 from typer.main import get_command
 
@@ -41,3 +45,29 @@ def test_flags_exist() -> None:
         used = [line for line in lines if not line.startswith("#")]
         named = set(re.findall(r"(?<![\w-])--[a-z]+", "\n".join(used)))
         assert {"--dir", "--advertise", "--http"} <= named <= known, file
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "command", "install"),
+    [
+        ("systemd/woodpecker.service", "systemd-analyze verify {}", "apt install systemd"),
+        ("monitoring/alerts.yaml", "promtool check rules {}", "apt install prometheus"),
+        ("container/compose.yaml", "docker-compose -f {} config", "docker-compose 2 or newer"),
+        (
+            "kubernetes/woodpecker.yaml",
+            "kubernetes-validate --strict {}",
+            "pip install kubernetes-validate",
+        ),
+    ],
+)
+def test_validators_accept_it(file, command, install, tmp_path) -> None:
+    argv = command.format(file).split()
+    if shutil.which(argv[0]) is None:
+        pytest.skip(f"needs {argv[0]}: {install}")
+    copy = shutil.copytree(DEPLOY, tmp_path / "deploy")
+    # systemd wants to see the program.
+    text = (copy / file).read_text().replace("/opt/woodpecker/bin/woodpecker", sys.executable)
+    (copy / file).write_text(text)
+    done = subprocess.run(argv, cwd=copy, capture_output=True, text=True, check=False, timeout=60)
+    assert (done.returncode, done.stderr) == (0, ""), done.stdout
