@@ -137,7 +137,7 @@ async def fetch(tools: Tools, request: OffsetFetchRequest) -> Later:
     stay in the group, never ask again and read nothing. Heartbeats behind this request count meanwhile.
     """
     task = tools.runtime.spawn(_fetch(tools, request), "kafka committed offsets")
-    return Later([task], task.result)
+    return Later(iter([task]), task.result)
 
 
 async def _fetch(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:

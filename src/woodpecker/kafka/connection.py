@@ -10,13 +10,14 @@ import asyncio
 import logging
 import socket
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
 from msgspec import Struct
 
+from woodpecker.kafka.ports import Outcome
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
@@ -39,7 +40,7 @@ _log = logging.getLogger("woodpecker.kafka")
 class Later(Struct, frozen=True):
     """The request has begun; ``answer`` gives its answer once all of ``waits`` are done."""
 
-    waits: list[asyncio.Future[Any]]
+    waits: Iterator[Outcome | asyncio.Task[Any]]
     answer: Callable[[], object]
 
 
@@ -213,8 +214,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _finish(self, slot: _Slot, request: Request, later: Later, _: object = None) -> None:
         """By callbacks: a task for each request would cost more than reading the request does."""
-        while later.waits:
-            future = later.waits.pop()
+        for future in later.waits:
             if not future.done():
                 future.add_done_callback(partial(self._finish, slot, request, later))
                 return

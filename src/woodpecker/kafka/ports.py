@@ -9,11 +9,10 @@ this lives on one event loop, and nothing here is thread-safe.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Protocol
+from typing import Any, Protocol
 
 from msgspec import Struct
 
@@ -194,6 +193,15 @@ class TimedOffset:
     leader_epoch: int
 
 
+class Outcome(Protocol):
+    """The future of a batch: its base offset, or Refused."""
+
+    def __await__(self) -> Generator[Any, None, int]: ...
+    def done(self) -> bool: ...
+    def result(self) -> int: ...
+    def add_done_callback(self, told: Callable[[Any], object], /) -> None: ...
+
+
 class Partition(Protocol):
     """A partition that this member leads, under one leader epoch. All raise Refused: NOT_LEADER, LATER, GONE."""
 
@@ -204,7 +212,7 @@ class Partition(Protocol):
     def end(self) -> int:
         """The end of what is acknowledged, without a proof that nobody else leads: for lag and metrics."""
 
-    def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
+    def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
         """Write a batch; its base offset, once it is durable. A repeat gets the offset of the first time.
 
         Batches are written in the order of the calls; nothing is awaited before this returns. An unanswered call

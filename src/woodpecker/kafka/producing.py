@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 
 from msgspec import Struct
 
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.login import open_partition
-from woodpecker.kafka.ports import NewBatch, Partition, Refused
+from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Refused
 from woodpecker.kafka.records import BadBatch, BatchHead, check
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
@@ -35,7 +34,7 @@ class _Begun(Struct):
 
     topic: str
     index: int
-    offset: asyncio.Future[int] | None = None
+    offset: Outcome | None = None
     error: Error = Error.NONE
     message: str | None = None
 
@@ -51,7 +50,7 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
                 one.error = Error.INVALID_REQUIRED_ACKS
             else:
                 await _begin(tools, one, partition)
-    waits = [one.offset for one in begun if one.offset is not None]
+    waits = (one.offset for one in reversed(begun) if one.offset is not None)
     return Later(waits, partial(_finish, request.acks, begun))
 
 
