@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from itertools import islice
 
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import drop_dead_files, finish_deletions, is_import
@@ -159,15 +160,16 @@ class BackgroundWorker:
 
     def _start_jobs(self) -> None:
         now_ms = self._env.runtime.monotonic_ms()
-        for name in list(self._pending):
-            if len(self._running) == JOBS:
-                return
-            trouble = self._trouble.get(name)
-            if name in self._running or (trouble and trouble.not_before_ms > now_ms):
-                continue
+        # Only the first few are looked at: this runs after every job, and ten thousand logs may wait.
+        due = (name for name in self._pending if self._is_due(name, now_ms))
+        for name in list(islice(due, JOBS - len(self._running))):
             job = self._pending.pop(name)
             task = self._env.runtime.spawn(self._job(name, job), f"woodpecker background {name}")
             self._running[name] = task
+
+    def _is_due(self, name: str, now_ms: float) -> bool:
+        trouble = self._trouble.get(name)
+        return name not in self._running and not (trouble and trouble.not_before_ms > now_ms)
 
     async def _job(self, name: str, job: _Job) -> None:
         """One log's work; a failure is remembered, never raised."""
