@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
 from woodpecker.bench.peers.base import (
+    NotHere,
     Peer,
     PeerPlace,
     client_library,
@@ -20,6 +22,8 @@ from woodpecker.bench.processes import HOST, free_port, serving
 NAME = "NATS JetStream"
 SUBJECT = "bench"
 PENDING = 4096
+SYNCS_FROM = [2, 10]
+HOW_TO_GET = "install nats-server 2.10 or newer, see nats.io/download"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +67,11 @@ async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[
 
     ``is_synced``: each message before it is acknowledged; else it is in the page cache by then.
     """
-    nats = client_library("nats", "nats-py")
-    server = find_program("nats-server", "apt-get install nats-server")
+    server = find_program("nats-server", HOW_TO_GET)
     version = server_version(server).rpartition(" ")[2]
+    if list(map(int, re.findall(r"\d+", version))) < SYNCS_FROM:
+        raise NotHere(f"its server {version} cannot sync each message: {HOW_TO_GET}")
+    nats = client_library("nats", "nats-py")
     kind = "synced" if is_synced else "cached"
     port, config = free_port(), place.directory / f"nats-{kind}.conf"
     interval = "\n sync_interval: always " if is_synced else ""
