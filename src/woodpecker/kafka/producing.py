@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.login import open_partition
-from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Refused
+from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Reason, Refused
 from woodpecker.kafka.records import BadBatch, BatchHead, check
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
@@ -26,6 +26,7 @@ from woodpecker.kafka.wire.records_api import (
 from woodpecker.streaming.core.access import Right
 
 DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
+EARLY_MS = 5_000  # a batch that comes later was sent after its client had heard the refusal
 EARLY_MAX_COUNT = 20_000  # of one connection
 
 
@@ -74,24 +75,27 @@ async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
 
 
 async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
-    """The partition. Its log hears of a batch that came too early, so that no later one overtakes it. **P**
+    """The partition. No batch overtakes one that came before the partition was served here. **P**
 
     Raises: Refused, HangUp.
     """
-    session, key = tools.session, (one.topic, one.index, head.producer_id)
+    early, key = tools.session.early, (one.topic, one.index, head.producer_id)
+    first = head.sequence
+    if key in early:
+        epoch, sequence, until_ms = early[key]
+        if epoch == head.producer_epoch and tools.runtime.monotonic_ms() < until_ms:
+            first = sequence
     try:
         partition = await open_partition(tools, Right.WRITE, one.topic, one.index)
     except Refused:
         if head.producer_id >= 0 and is_name(one.topic):
-            known = session.early.get(key)
-            if known is None or known[0] < head.producer_epoch:
-                session.early[key] = head.producer_epoch, head.sequence
-        if len(session.early) > EARLY_MAX_COUNT:
+            early[key] = head.producer_epoch, first, tools.runtime.monotonic_ms() + EARLY_MS
+        if len(early) > EARLY_MAX_COUNT:
             raise HangUp("it writes to too many partitions that are not served here") from None
         raise
-    if key in session.early:
-        first = session.early.pop(key)
-        session.producers.refused.setdefault((partition.vcid, head.producer_id), first)
+    if head.sequence > first:
+        raise Refused(Reason.LATER, f"sequence {first} was refused for the moment and comes first")
+    early.pop(key, None)
     return partition
 
 

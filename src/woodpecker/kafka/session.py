@@ -22,7 +22,7 @@ class Session:
         mechanism, scram: of a login on its way.
         producers: what the log remembers of this connection.
         early: by topic, partition and producer, epoch and sequence of the first batch that came before the
-            partition was served here.
+            partition was served here, and until when later ones wait for it.
     """
 
     listener: str
@@ -34,4 +34,4 @@ class Session:
     mechanism: str = ""
     scram: ScramLogin | None = None
     producers: Connection = field(default_factory=Connection)
-    early: dict[tuple[str, int, int], tuple[int, int]] = field(default_factory=dict)
+    early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

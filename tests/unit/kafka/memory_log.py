@@ -38,7 +38,6 @@ class MemoryPartition:
         return 0 if last is None else last.base_offset + last.count
 
     def produce(self, batch, connection):
-        self.connection = connection
         done = asyncio.get_running_loop().create_future()
         key = (batch.producer_id, batch.producer_epoch, batch.sequence)
         if batch.producer_id < 0 or key not in self.results:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 
-from woodpecker.kafka import membership
+from woodpecker.kafka import membership, producing
 from woodpecker.kafka.codecs import crc32c
 from woodpecker.kafka.ports import Reason, Refused
 from woodpecker.kafka.records import Record, pack
@@ -35,21 +35,34 @@ async def test_a_member_that_does_not_answer_is_named_as_no_home(broker, log, mo
     assert (await broker.ask(request)).error_code == Error.COORDINATOR_NOT_AVAILABLE
 
 
-async def produce(broker, sequence):
+async def produce(broker, sequence, epoch=0):
     batch = bytearray(pack([Record(0, 0, None, b"v")], base_offset=0))
-    struct.pack_into(">qhi", batch, 43, 7, 0, sequence)
+    struct.pack_into(">qhi", batch, 43, 7, epoch, sequence)
     struct.pack_into(">I", batch, 17, crc32c(batch[21:]))
     data = ProduceTopic(name="t", partition_data=[ProducePartition(index=0, records=batch)])
     answer = await broker.ask(ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[data]))
     return answer.responses[0].partition_responses[0].error_code
 
 
-async def test_the_log_hears_of_a_batch_that_came_before_it_was_served(broker, log, monkeypatch):
+async def send_too_early(broker, log, *batches):
     await log.create("t", 1, {})
-    with monkeypatch.context() as patch:
-        patch.setattr(log, "open", elsewhere)
-        for sequence in (0, 1):
-            assert await produce(broker, sequence) == Error.NOT_LEADER_OR_FOLLOWER
-    await produce(broker, 2)
-    partition = await log.open("t", 0)
-    assert partition.connection.refused == {(partition.vcid, 7): (0, 0)}
+    log.open = elsewhere
+    for batch in batches:
+        assert await produce(broker, *batch) == Error.NOT_LEADER_OR_FOLLOWER
+    del log.open
+
+
+async def test_no_batch_overtakes_one_that_came_before_its_partition_was_served(
+    broker, log, monkeypatch
+):
+    monkeypatch.setattr(producing, "EARLY_MS", 600_000)
+    await send_too_early(broker, log, (5, 0), (0, 1), (1, 1))
+    assert await produce(broker, 2, 1) == Error.LEADER_NOT_AVAILABLE
+    for sequence in range(3):
+        assert await produce(broker, sequence, 1) == Error.NONE
+
+
+async def test_a_batch_that_went_elsewhere_is_not_awaited_for_ever(broker, log, monkeypatch):
+    monkeypatch.setattr(producing, "EARLY_MS", 0)
+    await send_too_early(broker, log, (5, 0))
+    assert await produce(broker, 900) == Error.NONE
