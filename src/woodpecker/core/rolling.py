@@ -45,6 +45,11 @@ class Moves:
     at_ms: float = 0.0
 
 
+def must_move(*, is_busy: bool, able: int, acks: int) -> bool:
+    """Whether a log moves however often it did: blocks wait, and too few of its members can confirm them."""
+    return is_busy and able < acks
+
+
 def moved(before: Moves, now_ms: float) -> Moves | None:
     """After one more move; None: not now, a node that comes and goes must not make a roll each time."""
     left = min(MOVES_AT_ONCE, before.left + (now_ms - before.at_ms) / MOVE_EVERY_MS)

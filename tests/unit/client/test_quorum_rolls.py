@@ -13,6 +13,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.client.salvage import recover_log
 from woodpecker.client.writer import LogWriter
+from woodpecker.core import rolling
 from woodpecker.core.commands import CreateLog
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Options, Segment
@@ -136,6 +137,26 @@ async def test_with_two_nodes_left_it_goes_on_with_two_and_with_three_when_one_i
         site.nodes.better = False
         await writer.append(b"c")
         assert await site.entries() == [b"a", b"b", b"c"]
+        await writer.close()
+
+
+@on_virtual_time
+async def test_a_writer_that_stands_still_moves_however_often_it_has_moved(monkeypatch):
+    monkeypatch.setattr(rolling, "MOVES_AT_ONCE", 1)
+    monkeypatch.setattr(rolling, "MOVE_EVERY_MS", 3_600_000)
+    async with a_site(3) as site:
+        writer = await site.writer()
+        await writer.append(b"a")
+        site.cluster.node(2).crash()
+        await asyncio.sleep(6)
+        assert await site.members() == ["n1", "n3"]
+        site.cluster.node(2).start()
+        await asyncio.sleep(3)
+        site.cluster.node(3).crash()
+        async with asyncio.timeout(10):
+            await writer.append(b"b")
+        assert await site.members() == ["n1", "n2"]
+        assert await site.entries() == [b"a", b"b"]
         await writer.close()
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from woodpecker.core.manifest import Ensemble, Manifest
-from woodpecker.core.rolling import MOVE_EVERY_MS, MOVES_AT_ONCE, Moves, moved
+from woodpecker.core.rolling import MOVE_EVERY_MS, MOVES_AT_ONCE, Moves, moved, must_move
 from woodpecker.errors import WoodpeckerError
 from woodpecker.rpc.base import Answer
 from woodpecker.runtime.runtime import Runtime
@@ -250,6 +250,10 @@ class Watch:
             return False
         if any(member.node in bad for member in better.members):
             return False
+        able = len(writer.ensemble.members) - len(bad)
+        if must_move(is_busy=writer.is_busy, able=able, acks=writer.ensemble.acks):
+            writer.leave()
+            return True
         return self._move(writer, now_ms)
 
     def _move(self, writer: Writer, now_ms: float) -> bool:
