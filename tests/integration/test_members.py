@@ -92,6 +92,7 @@ async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) 
     leaver = cluster.members[1]
     name = names[leaver.address.rpartition(":")[0]]
     assert "safe to terminate" in await cluster.shell("node", "drain", name, "--wait")
+    assert "producing would stop" in await cluster.shell("status")
     other = names[cluster.members[2].address.rpartition(":")[0]]
     assert "last 2 journals" in await cluster.shell("node", "drain", other, code=3)
     await leaver.stop()
@@ -187,3 +188,20 @@ async def test_the_journal_is_started_again_and_outlives_ctrl_c(cluster) -> None
 )
 async def test_flags_that_do_not_go_together(cluster, words, said) -> None:
     assert said in await cluster.shell("up", *words, code=3)
+
+
+async def test_status_tells_a_store_without_its_journals_what_to_do(cluster) -> None:
+    await cluster.start()
+    await cluster.shell("channel", "create", "orders")
+    await cluster.shell("cluster", "mode", "quorum", "--yes")
+    await cluster.shell("produce", "orders", stdin=b"paid\n")
+    backup = str(cluster.directory / "backup")
+    await cluster.shell("backup", backup)
+    await asyncio.gather(*(member.kill() for member in cluster.members))
+    cluster.store = str(cluster.directory / "restored")
+    await cluster.shell("restore", backup)
+    cluster.members.append(cluster.member(4))
+    await cluster.members[-1].start()
+    assert "woodpecker cluster mode object" in await cluster.shell("status")
+    await cluster.shell("cluster", "mode", "object")
+    assert await cluster.shell("consume", "orders") == "paid\n"

@@ -101,7 +101,7 @@ def reset(
     if session.is_json:
         print_json([_place(place, at) for place, at in found.items()])
         return
-    for (_, index), at in found.items():
+    for (_, index), at in sorted(found.items()):
         print(f"group {group} goes on from offset {at} in partition {index} of {name}")
 
 

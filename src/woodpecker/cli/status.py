@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
@@ -113,7 +114,8 @@ def status(ctx: typer.Context) -> None:
         segments = await open_segments(client, cluster)
         state = await _ask_leader(session, client, cluster)
         open_at = await _open_at(session, cluster)
-        return _facts(client, cluster, segments, state, open_at)
+        survives = await _promise(client, cluster, segments)
+        return _facts(client, cluster, segments, state, open_at, survives)
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -121,6 +123,19 @@ def status(ctx: typer.Context) -> None:
         return
     for line in _lines(found):
         print(line)
+
+
+async def _promise(client: Client, cluster: Cluster, segments: dict[str, Segment]) -> str:
+    """What a message survives; where no segment is open, because none can be, what the next one waits for."""
+    from woodpecker.core.membership import NodeState
+
+    kinds = {segment.kind for segment in segments.values()}
+    if not kinds and cluster.pchannels:
+        with suppress(NotFound):
+            manifest = await client.environment.catalog.read(cluster.pchannels[0].log)
+            kinds = {manifest.options.mode}
+    drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
+    return promise(kinds, len(cluster.answering - drained))
 
 
 async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> ClusterState | None:
@@ -170,6 +185,7 @@ def _facts(
     segments: dict[str, Segment],
     state: ClusterState | None,
     open_at: str,
+    survives: str,
 ) -> dict[str, Any]:
     from woodpecker.server.console.attention import needs_of, open_to_all
 
@@ -201,7 +217,7 @@ def _facts(
         ],
         "modes": sorted(str(kind) for kind in kinds),
         "metadata": client.environment.catalog.store.url,
-        "promise": promise(kinds, len(cluster.answering)),
+        "promise": survives,
         "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
         "needs": [
             {"level": need.level, "text": need.text, "command": need.command} for need in needs
@@ -252,7 +268,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
 def _does(member: dict[str, Any]) -> str:
     if not member["answers"]:
         return "away: start it again"
-    return "leads" if member["leads"] else ""
+    return "leads" if member["leads"] else "serves"
 
 
 # --------------------------------------------------------------------------------------- mode

@@ -17,7 +17,7 @@ def promise(kinds: Collection[Kind], journals: int) -> str:
         return "An acknowledged message is on the disk of the store: it survives a crash, and is lost with that disk."
     if Kind.OBJECT in kinds:
         return "An acknowledged message is in the bucket: it survives the loss of all machines."
-    return "No message was written yet."
+    return "No segment is open: nothing is being written now."
 
 
 def _by_journals(journals: int) -> str:
@@ -31,4 +31,7 @@ def _by_journals(journals: int) -> str:
             "An acknowledged message is on both disks that are left: it survives the loss of one, but producing would "
             "stop."
         )
-    return "Too few journals answer: nothing new is acknowledged until a second one is back."
+    return (
+        "Too few journals answer: nothing new is acknowledged until a second one is back. To do without them, as in "
+        "a restored store: woodpecker cluster mode object"
+    )
