@@ -197,9 +197,15 @@ class Outcome(Protocol):
     """The future of a batch: its base offset, or Refused."""
 
     def __await__(self) -> Generator[Any, None, int]: ...
-    def done(self) -> bool: ...
-    def result(self) -> int: ...
-    def add_done_callback(self, told: Callable[[Any], object], /) -> None: ...
+
+    def done(self) -> bool:
+        """Whether it is there."""
+
+    def result(self) -> int:
+        """The offset, once it is there. Raises: Refused."""
+
+    def add_done_callback(self, told: Callable[[Any], object], /) -> None:
+        """Call ``told`` when it is there."""
 
 
 class Partition(Protocol):
