@@ -65,7 +65,7 @@ def test_problems_come_first_with_the_command_that_helps() -> None:
         _state(_node("a", draining=True), _node("b", is_alive=False), pchannels=(waiting,)), [full]
     )
     assert [need.level for need in found] == ["problem", "problem", "notice", "notice"]
-    assert found[0].text == "Channels on p1 cannot be used now: node b."
+    assert found[0].text == "Channels on p1 cannot be used now: waiting for node b."
     assert "refuses blocks" in found[1].text
     assert {need.command for need in found[2:]} == {
         "woodpecker node cancel-drain a", "woodpecker node forget b",

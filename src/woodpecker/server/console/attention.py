@@ -78,7 +78,8 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
 def why_not(info: PchannelInfo) -> str:
     """What a pchannel waits for, in words."""
     status = "" if info.status is None else info.status.reason
-    return "; ".join(text for text in (info.reason, info.waits_for, status) if text)
+    waiting = info.waits_for and f"waiting for {info.waits_for}"
+    return "; ".join(text for text in (info.reason, waiting, status) if text)
 
 
 def _of_journal(record: NodeRecord) -> Iterator[Need]:
