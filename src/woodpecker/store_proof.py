@@ -17,7 +17,7 @@ from woodpecker.runtime.runtime import Runtime
 PROOF_TIMEOUT_MS = 10_000
 BEAT_TIMEOUT_MS = 6_000.0  # nodes that give no proofs beat every second or two
 
-HOW_TO_DETACH = "`woodpecker store detach` makes the copy a store of its own"
+HOW_TO_DETACH = "`woodpecker backup` of the original and `restore` make a store of its own"
 
 
 class ProvenTransport:

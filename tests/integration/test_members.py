@@ -140,6 +140,7 @@ async def refusal_of_a_stranger(address: str) -> str:
 async def test_a_copied_store_is_another_cluster(cluster) -> None:
     """Its records name the original's processes: they are left alone."""
     first = cluster.members[0]
+    first.argv += ["--kafka", "127.0.0.1:0"]
     await first.start()
     async with connect([first.address]) as client:
         await client.create_channel("orders")
@@ -148,6 +149,9 @@ async def test_a_copied_store_is_another_cluster(cluster) -> None:
     copy = cluster.member(5, "copy")
     shutil.copytree(cluster.store, copy.data_dir / "store")
     copy.argv[copy.argv.index("--store") + 1] = str(copy.data_dir / "store")
+    for words in ("produce orders", "channel delete orders --yes", "group list"):
+        argv = ("--store", str(copy.data_dir / "store"), *words.split())
+        assert b"has another store" in await asyncio.to_thread(command, *argv, code=3, stdin=b"x\n")
     try:
         await copy.start()
         await sender.more(200)

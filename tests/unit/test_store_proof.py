@@ -80,7 +80,7 @@ async def test_a_node_is_used_by_its_own_store_and_not_by_a_copy():
     await ours.connect(ADDRESS, timeout_ms=1000)
     assert cluster.asked == 1, "once for each process"
     copied = cluster.client(await copy_of(cluster.store, cluster.runtime))
-    with pytest.raises(InvalidRequest, match=r"is a copy.*store detach"):
+    with pytest.raises(InvalidRequest, match=r"is a copy.*woodpecker backup"):
         await copied.connect(ADDRESS, timeout_ms=1000)
 
 

@@ -148,7 +148,8 @@ def _with_admin(
 
 
 async def _on_record(session: Session) -> list[tuple[str, int]]:
-    """Raises: Unavailable: Kafka's clients were never served."""
+    """Raises: Unavailable: Kafka's clients were never served. InvalidRequest: the store is a copy."""
+    from woodpecker.cli.stream_session import way_from_store
     from woodpecker.errors import Unavailable
     from woodpecker.streaming.codec.records import KAFKA_BROKERS
     from woodpecker.streaming.metadata.store import StreamRecords
@@ -156,6 +157,8 @@ async def _on_record(session: Session) -> list[tuple[str, int]]:
     async with session.connect(reads=True) as store:
         env = store.environment
         known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
+        if known is not None:
+            await way_from_store(store, session.access)  # a copy names the original's brokers
     brokers = () if known is None else known.brokers
     found = [(host, port) for broker in brokers for _, host, port in broker.addresses]
     if not found:

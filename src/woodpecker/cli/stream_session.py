@@ -195,10 +195,17 @@ async def way_to_service(session: Session) -> tuple[list[str], Access]:
 
 
 async def way_from_store(store: Client, access: Access) -> tuple[list[str], Access]:
-    """By its records."""
-    from woodpecker.app_streaming import addresses_of
+    """By its records. Raises: Unavailable: nobody is on record. InvalidRequest: the store is a copy."""
+    from woodpecker.app_streaming import addresses_of, make_dialer
+    from woodpecker.streaming.store_proof import refuse_copy
 
-    return await addresses_of(store), await access_from_store(store, access)
+    addresses, access = await addresses_of(store), await access_from_store(store, access)
+    dialer = make_dialer(store.environment.runtime, access)
+    try:
+        await refuse_copy(dialer, store.environment.catalog.store, addresses)
+    finally:
+        await dialer.close()
+    return addresses, access
 
 
 async def access_from_store(store: Client, access: Access) -> Access:

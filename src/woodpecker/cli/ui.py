@@ -98,9 +98,11 @@ class _Service:
         return StreamingClient(dialer, addresses, timeout_s=timeout_s, name="console")
 
     async def answers(self) -> bool:
+        from woodpecker.cli.stream_session import way_from_store
         from woodpecker.errors import InvalidRequest, Unavailable
 
         try:
+            await way_from_store(self._store, self._access)  # a copy has no service of its own
             async with await self.connect(LOOK_S) as client:
                 await client.list_channels("-")  # no name begins so
         except (Unavailable, InvalidRequest):  # InvalidRequest: gRPC is not installed

@@ -9,27 +9,49 @@ stream or call has failed, for another process may be there since.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, TypeVar
 
 from woodpecker.core.proofs import Proof
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.proofs import is_same_store, is_written
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Prove, Request
 
 PROOF_TIMEOUT_MS = 5_000
+COMMAND_TIMEOUT_MS = 2_000  # a person waits
 BEAT_TIMEOUT_MS = 8_000.0  # members that give no proofs beat every three seconds
 
 Out = TypeVar("Out")
 In = TypeVar("In")
 Reply = TypeVar("Reply")
+
+
+async def refuse_copy(dialer: Dialer, store: MetadataStore, addresses: Sequence[str]) -> None:
+    """For a command that found ``addresses`` in ``store``: the first process that is there is asked for a proof.
+
+    One that can give none is believed: it is old or its disk is full, and the command may be what helps.
+    Raises: InvalidRequest: it has another store. Unavailable.
+    """
+    for address in addresses:
+        try:
+            proven = await dialer.endpoint(address).call(Prove(), timeout_ms=COMMAND_TIMEOUT_MS)
+        except Refused as error:
+            if error.refusal.reason == NOBODY:
+                continue
+            return
+        if await is_same_store(store, Proof(process=proven.process, token=proven.token)):
+            return
+        raise InvalidRequest(
+            f"the service at {address} has another store, of which this one may be a copy; nothing was done: "
+            "name that store, or start `woodpecker up` on this one"
+        )
 
 
 class ProvenDialer:
