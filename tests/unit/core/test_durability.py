@@ -16,7 +16,7 @@ from woodpecker.core.ids import Kind
         ([Kind.OBJECT, Kind.QUORUM], 3, "survives the loss of one, and of all once"),
         ([Kind.QUORUM], 2, "producing would stop"),
         ([Kind.QUORUM], 1, "nothing new is acknowledged"),
-        ([], 3, "No message"),
+        ([], 3, "No segment is open"),
     ],
 )
 def test_the_promise(kinds, journals, said) -> None:
