@@ -53,12 +53,8 @@ async def collect_log(
 
 async def _collect_objects(env: Environment, manifest: Manifest, objects: ObjectStore) -> int:
     count = 0
-    items: list[tuple[str, Item]] = []
     async for batch in _batches(objects, keys.log_prefix(manifest.log_id)):
-        items = items[
-            -1:
-        ]  # once more: objects of one segment are told from each other side by side
-        items += [(info.key, item) for info in batch if (item := item_of(info)) is not None]
+        items = [(info.key, item) for info in batch if (item := item_of(info)) is not None]
         collector = await _collector(env, manifest, [item for _, item in items])
         for key, item in items:
             if collector.is_from_the_future(item):
@@ -66,7 +62,6 @@ async def _collect_objects(env: Environment, manifest: Manifest, objects: Object
         doomed = {key for key, item in items if collector.is_garbage(item)}
         if doomed:
             await objects.delete(sorted(doomed))
-            items = [(key, item) for key, item in items if key not in doomed]
         count += len(doomed)
     return count
 
@@ -99,13 +94,12 @@ async def _collector(env: Environment, listed: Manifest, items: list[Item]) -> C
 
 async def _judge(env: Environment, manifest: Manifest, items: list[Item]) -> Collector:
     """With whatever must be looked up in pages."""
-    upper, paged = None, {}
+    upper = None
     has_pages = any(isinstance(item, PageItem) for item in items)
     if has_pages and any(page.level > 0 for page in manifest.pages):
         upper = {page.key: page async for page in env.history(manifest).inner_pages(manifest)}
     doubtful = Collector(manifest).doubtful(items)
-    if doubtful:
-        paged = {s.id: s async for s in env.segments(manifest) if s.id in doubtful}
+    paged = await env.history(manifest).paged(manifest, doubtful)
     return Collector(manifest, upper, paged)
 
 

@@ -18,7 +18,6 @@ End marks, objects of layers above, and keys this version does not know are neve
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -81,15 +80,15 @@ class Collector:
         manifest: of a living log (no tombstone, no deletion under way).
         upper: references inside the pages of higher levels that the manifest names, by key. A page
             in the range of such a page counts as needed unless it was looked up here.
-        paged: segments inside pages, as far as they were looked up, by id. Sealed objects of others
-            count as needed.
+        paged: what pages hold for the ids that were looked up; None: that segment ended empty. Sealed
+            objects of other ids in a page's range count as needed.
     """
 
     def __init__(
         self,
         manifest: Manifest,
         upper: Mapping[str, PageRef] | None = None,
-        paged: Mapping[int, Segment] | None = None,
+        paged: Mapping[int, Segment | None] | None = None,
     ) -> None:
         assert not (manifest.is_tombstone or manifest.deleting), "that is for the deletion to judge"
         self._manifest = manifest
@@ -145,25 +144,22 @@ class Collector:
     def _sealed(self, item: SealedItem) -> bool:
         segment = self._inline.get(item.segment_id) or self._paged.get(item.segment_id)
         if segment is None:
-            return self._is_over(item.segment_id) and not self._is_paged(item.segment_id)
+            may_be_paged = self._is_paged(item.segment_id) and item.segment_id not in self._paged
+            return self._is_over(item.segment_id) and not may_be_paged
         if segment.end is None:
             return False  # a taker-over may make E safe by uploading before its CAS
         return (item.end_seq, item.digest) != (segment.end.seq, segment.end.digest)
 
     def doubtful(self, items: Iterable[Item]) -> set[int]:
-        """Paged segments with several sealed objects among ``items``: they should be looked up.
+        """Ids in the range of a page that have sealed objects among ``items``: they should be looked up.
 
-        The manifest names one of each; others were uploaded by take-overs that came to another E.
+        A take-over may have uploaded one for another E, or for a segment that then ended empty.
         """
-        counts = Counter(item.segment_id for item in items if isinstance(item, SealedItem))
-        return {
-            segment_id
-            for segment_id, count in counts.items()
-            if count > 1 and segment_id not in self._inline and self._is_paged(segment_id)
-        }
+        ids = {item.segment_id for item in items if isinstance(item, SealedItem)}
+        return set(filter(self._is_paged, ids))
 
     def _is_paged(self, segment_id: int) -> bool:
-        """Whether a page refers to the segment."""
+        """Whether the id is in the kept range of a page."""
         return segment_id >= self._manifest.anchor.first_segment and any(
             page.first_segment <= segment_id <= page.last_segment for page in self._manifest.pages
         )

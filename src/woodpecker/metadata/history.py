@@ -6,7 +6,7 @@ Both are immutable objects under the log id in the log's first storage, named by
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 
 from woodpecker.codec import keys, records
 from woodpecker.core.backoff import delay_ms
@@ -69,6 +69,19 @@ class History:
         while len(self._pages) > CACHED_PAGES:
             self._pages.popitem(last=False)
         return items
+
+    async def paged(self, manifest: Manifest, ids: Collection[int]) -> dict[int, Segment | None]:
+        """What the pages hold for each of these kept ids. Raises: as ``segments``."""
+        found: dict[int, Segment | None] = dict.fromkeys(ids)
+        lowest, highest = min(ids, default=0), max(ids, default=-1)
+        todo: list[Segment | PageRef] = list(manifest.pages)
+        while todo:
+            item = todo.pop()
+            if isinstance(item, Segment):
+                found[item.id] = item
+            elif item.first_segment <= highest and item.last_segment >= lowest:
+                todo.extend(await self._load(item))
+        return {one: found[one] for one in ids}
 
     async def kept_bytes(self, manifest: Manifest) -> int:
         """Bytes of closed segments that reach above the trim point; few pages are read for it."""

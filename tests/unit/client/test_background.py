@@ -283,6 +283,29 @@ async def test_a_sealed_object_with_another_end_goes_though_its_segment_is_in_a_
     await check_sound(world.env(), log, next_seq=24)
 
 
+async def test_a_sealed_object_goes_whose_segment_ended_empty_among_those_of_a_page(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Simulator, seed 9135: one take-over uploads a block, and the one that wins has found none."""
+    monkeypatch.setattr(retention, "INLINE_SEALED_MAX", 1)
+    monkeypatch.setattr(retention, "PAGE_SEGMENTS", 2)
+    world, log = await made(1)
+    empty = (await log._manifest()).next_segment_id
+    async with await log.open_writer() as writer:
+        await writer._pump.chain.open_next()
+    for _ in range(2):
+        async with await log.open_writer() as writer:
+            await writer.append(b"later")
+    env = world.env()
+    await run(env)
+    (page,) = (await log._manifest()).pages
+    assert page.first_segment < empty < page.last_segment
+    await env.places.objects("").create(keys.sealed(log.log_id, empty, 5, "ab" * 16), b"left over")
+    assert await collect.collect_log(env, NAME) == 1
+    assert await orphans(env, world, log) == []
+    assert len(await entries(env, log)) == 6
+
+
 # --- deletion ----------------------------------------------------------------------------------------
 
 
