@@ -7,12 +7,15 @@ refused, RWF_DSYNC makes a buffered write durable several times faster than writ
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import signal
 from contextlib import suppress
 from mmap import MADV_HUGEPAGE, MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from pathlib import Path
 
 from woodpecker.core.file_rules import UNIT_BYTES
+from woodpecker.core.spares import may_overwrite
 
 HUGE_BYTES = 2 << 20
 
@@ -61,6 +64,20 @@ class DataFile:
                     raise
                 flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT
         return cls(os.open(path, flags, mode), path, is_direct=False)
+
+    @classmethod
+    def open_to_overwrite(cls, path: Path) -> DataFile | None:
+        """A file that has lost its old name; None, and it is deleted: somebody may still see it. Raises: OSError."""
+        with suppress(OSError):
+            file = cls.open(path, os.O_RDWR | os.O_NOFOLLOW)
+            names = os.fstat(file.fd).st_nlink
+            if may_overwrite(names=names, is_open_elsewhere=file.is_open_elsewhere()):
+                # Else each direct write has to drop the pages that readers left in the cache.
+                os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                return file
+            file.close()
+        path.unlink(missing_ok=True)
+        return None
 
     @property
     def size(self) -> int:
@@ -116,6 +133,17 @@ class DataFile:
         """Have the next reads come from the disk."""
         if not self.is_direct:
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def is_open_elsewhere(self) -> bool:
+        """Whether any process may have it open or mapped besides: Linux grants a write lease only if none has."""
+        try:
+            # Whoever opens it during the lease has a signal sent to us, and the usual SIGIO ends a process.
+            fcntl.fcntl(self.fd, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        except OSError:
+            return True
+        return False
 
     def reopen(self) -> None:
         """Open the same file again after ``close``. Raises: OSError."""

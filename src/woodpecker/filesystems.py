@@ -10,6 +10,8 @@ from pathlib import Path
 LOCAL_FILE_SYSTEMS = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "tmpfs", "xfs", "zfs"}
 )
+# Where a write goes to the blocks that the file has; the others take new ones each time.
+IN_PLACE_FILE_SYSTEMS = frozenset({"ext2", "ext3", "ext4", "xfs"})
 UNKNOWN = "unknown"
 # Other machines may have the same files open: what SQLite keeps in shared memory is not shared with those.
 SHARED_FILE_SYSTEMS = frozenset(

@@ -1,6 +1,6 @@
 """Kind file, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model file`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m woodpecker.testing.model file spares`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
@@ -9,19 +9,20 @@ import pytest
 
 from woodpecker.testing.internal.model.cases import Mutant, World
 from woodpecker.testing.internal.model.file.cases import MUTANTS, WORLDS
+from woodpecker.testing.internal.model.spares import SPARES
 
 
 def name(case: World | Mutant) -> str:
     return case.name
 
 
-@pytest.mark.parametrize("world", WORLDS, ids=name)
+@pytest.mark.parametrize("world", WORLDS + SPARES.worlds, ids=name)
 def test_the_rules_hold_in_every_order_of_events(world: World) -> None:
     result = world.explore()
     assert result.is_complete, result.told()
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=name)
+@pytest.mark.parametrize("mutant", MUTANTS + SPARES.mutants, ids=name)
 def test_a_rule_left_out_is_caught(mutant: Mutant) -> None:
     result = mutant.explore()
     assert result.fault is not None, f"not caught: {result.told()}"

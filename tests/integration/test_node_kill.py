@@ -16,6 +16,7 @@ import pytest
 from tests.unit.logstore.node_kit import NAME, Writer, ask, verdict
 
 from woodpecker.codec.messages import Appended, Fence, RefusedReply, Voted
+from woodpecker.core import spares
 from woodpecker.core.replica import Verdict
 from woodpecker.errors import Unavailable
 from woodpecker.logstore.disk_files import DirectoryDisk
@@ -52,6 +53,7 @@ def size_of(segment: int, number: int) -> int:
 
 async def victim(path: Path, first: int) -> None:
     """Write until killed. Every third segment is fenced, every fifth forgotten."""
+    spares.FREE_BYTES = 0  # so that it writes used files on any disk
     node = await opened(path)
     say("incarnation", node.identity.incarnation)
     for segment in range(first, first + 10_000):

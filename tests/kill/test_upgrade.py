@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import io
-import shutil
-import subprocess
-import tarfile
 from pathlib import Path
 
 import pytest
 from tests.integration.cluster_kit import Load, Process, clean_env, dev_cluster, read_all
+from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
 
 import woodpecker as wp
@@ -19,22 +16,10 @@ from woodpecker.testing.servers.member import ClusterMember
 
 pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(600)]
 
-ROOT = Path(__file__).resolve().parents[2]
-RELEASED = "73890b9"
-
 
 @pytest.fixture
 def released(tmp_path):
-    """The source of the released version: its processes run with the libraries of this one."""
-    if shutil.which("git") is None or not (ROOT / ".git").exists():
-        pytest.skip("needs a git clone of the project with its history")
-    packed = subprocess.run(
-        ["git", "archive", RELEASED, "src"], cwd=ROOT, check=True, capture_output=True
-    )
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path / "released")
-    return clean_env(PYTHONPATH=str(tmp_path / "released" / "src"))
+    return released_env(tmp_path)
 
 
 async def restart(process: Process, env: dict[str, str]) -> None:

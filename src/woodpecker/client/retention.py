@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from woodpecker.client.checkpoints import register_after
+from woodpecker.client.collect import file_store
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
@@ -130,12 +131,20 @@ async def delete_segments(
     by_storage: dict[int, list[str]] = {}
     for segment in segments:
         if segment.sealed is not None:
+            await _offer_file(env, manifest, segment, segment.sealed.key)
             by_storage.setdefault(segment.storage, []).append(segment.sealed.key)
         else:
             await _drop_blocks(env, manifest, segment)
     for storage, sealed_keys in by_storage.items():
         await env.places.objects(manifest.storages[storage]).delete(sealed_keys)
         env.observer.count(Counter.GC_DELETED, len(sealed_keys))
+
+
+async def _offer_file(env: Environment, manifest: Manifest, segment: Segment, key: str) -> None:
+    """In a directory, the log's next segment may overwrite the sealed object."""
+    path = env.objects_of(manifest, segment).local_path(key)
+    if path is not None and (store := file_store(env, manifest.storages[segment.storage])):
+        await store.reclaim(SegmentRef(log_id=manifest.log_id, segment=segment), path)
 
 
 async def _drop_blocks(env: Environment, manifest: Manifest, segment: Segment) -> None:

@@ -1,7 +1,8 @@
 r"""Bytes of a LogStore node's journal: file headers, groups of records, records.
 
 A node's directory holds ``lock``, ``identity`` (a ``disk`` record) and files ``<number>.journal`` (12 digits). A file is
-preallocated with zeros and written from front to back, never twice in one place. Unit: 4096 bytes. It is a header of one unit,
+preallocated with zeros and written from front to back, never twice in one place (``logstore/used_files.py``
+makes a used file look so). Unit: 4096 bytes. It is a header of one unit,
 then groups. A group is what one write and one sync make durable: it
 begins on a unit of its own, and its first record tells its size. Records lie one behind the other, each on a multiple of 8;
 where the rest of a unit is left over, it is zero. All numbers are little-endian.

@@ -49,7 +49,10 @@ class Disk(Protocol):
         """Numbers of the journal files, sorted. Raises: OSError."""
 
     async def create(self, number: int, size_bytes: int) -> JournalFile:
-        """Make a journal file, zeros all over, its name durable. Raises: OSError (no room)."""
+        """Make a journal file, its name durable, to be written from front to back. Raises: OSError (no room).
+
+        Once opened again it shows zeros behind the last write, or ends there.
+        """
 
     async def open(self, number: int) -> JournalFile:
         """Open an existing one. Raises: OSError."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol
 
 from woodpecker.codec.block import Block, PackedBlock
@@ -203,6 +204,9 @@ class SegmentStore(Protocol):
         ``keep_fence``: leave what stops a sleeping writer (end marks). False only when the log itself
         was deleted 30 days ago. Idempotent. Raises: Unavailable.
         """
+
+    async def reclaim(self, ref: SegmentRef, path: Path) -> None:
+        """The sealed object at ``path`` is trimmed and about to be deleted: the store may take the file away."""
 
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
         """Segments (id, token of the writer that prepared them) of a log that have files here.

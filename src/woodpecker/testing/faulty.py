@@ -291,6 +291,9 @@ class FaultySegments:
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
         await self.inner.drop(ref, keep_fence=keep_fence)
 
+    async def reclaim(self, ref: SegmentRef, path: Path) -> None:
+        await self.inner.reclaim(ref, path)
+
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
         return await self.inner.held(log_id)
 

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from woodpecker.core.file_rules import Pace
-from woodpecker.logstore import disk_files
+from woodpecker.logstore import disk_writes
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.logstore.disk_files import DirectoryDisk
@@ -42,13 +42,13 @@ def quick(monkeypatch):
     """Syncs are believed to be quick, so that the loop waits for small ones; returns who wrote."""
     monkeypatch.setattr(Pace, "allows_inline", lambda *_: True)
     seen = []
-    real = disk_files._Writer._may_block
+    real = disk_writes.Writer._may_block
 
     def spy(self, write):
         seen.append(real(self, write))
         return seen[-1]
 
-    monkeypatch.setattr(disk_files._Writer, "_may_block", spy)
+    monkeypatch.setattr(disk_writes.Writer, "_may_block", spy)
     return seen
 
 

@@ -18,7 +18,7 @@ import woodpecker as wp
 from woodpecker.config import load
 from woodpecker.core.membership import NodeState
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.logstore import disk_files
+from woodpecker.logstore import disk_writes
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.node_session import NodeSession
 from woodpecker.runtime.runtime import SystemRuntime
@@ -166,7 +166,7 @@ async def test_a_failed_sync_ends_it_loudly(services, tmp_path, monkeypatch, cap
     def fail(*_: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(disk_files._Write, "run", fail)
+    monkeypatch.setattr(disk_writes.Write, "run", fail)
     node = service._roles[0]._node
     with pytest.raises(Unavailable):
         await node.set_floor("ab" * 16, 5)

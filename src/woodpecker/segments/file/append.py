@@ -18,6 +18,7 @@ from woodpecker.core.file_rules import (
     ENDS,
     HINT_EVERY_BLOCKS,
     HINT_EVERY_BYTES,
+    UNIT_BYTES,
     Position,
     Step,
     after,
@@ -48,7 +49,7 @@ class Room:
         self._lock = threading.Lock()
         self._is_closed = False
         self._is_asked = False
-        self.end = 0
+        self.end = file.size // UNIT_BYTES * UNIT_BYTES  # a spare brings its room along
 
     def ensure(self, end: int) -> None:
         """Have space up to ``end`` at least. Raises: OSError: none is left."""
@@ -108,13 +109,13 @@ class ZeroAhead:
         self._is_asked = False
         self._is_off = not file.is_direct  # in the page cache an overwrite gains nothing
         self._is_closed = False
-        self.end = 0  # everything below holds zeros or blocks; no zeros are ever written there
+        self.end = room.end  # everything below was written before; no zeros are ever written there
 
     def first(self) -> None:
         """Zero the beginning; tells whether direct writes work at all. Raises: OSError."""
         if not self._is_off:
             self._file.write(_ZEROS[:FIRST_ZEROS_BYTES], 0)
-            self.end = FIRST_ZEROS_BYTES
+            self.end = max(self.end, FIRST_ZEROS_BYTES)
 
     def take(self, end: int) -> None:
         """Before a block is written up to ``end``: no zeros will be written there, nor are now."""

@@ -4,6 +4,7 @@
     <directory>/host-id                            only where the machine has no id of its own
     <directory>/<log id>/<segment>-<token>.seg     blocks, each on its own 4 KiB unit
     <directory>/<log id>/<segment>-<token>.side    the side file
+    <directory>/<log id>/<segment>-spare.seg       waits to be written again (``spares.py``)
 
 The token (of the writer that opened the segment) is part of the name because two openers may prepare
 the same segment number: the slower one must never meet, let alone replace, the file of the other.
@@ -117,14 +118,15 @@ class BufferDirectory:
             )
         return path
 
-    def check_file_system(self) -> None:
-        """Whether files can be written here. Raises: InvalidRequest."""
+    def check_file_system(self) -> str:
+        """Its type, if files can be written here. Raises: InvalidRequest."""
         kind = file_system_of(self.path)
         if kind not in LOCAL_FILE_SYSTEMS:
             raise InvalidRequest(
                 f"{self.path} is on a file system of type {kind}: logs of mode 'file' need a local one "
                 f"({', '.join(sorted(LOCAL_FILE_SYSTEMS))}); use mode='object' there"
             )
+        return kind
 
     def _host_id(self) -> str:
         try:

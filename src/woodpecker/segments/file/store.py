@@ -6,6 +6,7 @@ the layout of the directory in ``file_place``, of the side file in ``file_side``
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -13,8 +14,10 @@ from typing import TypeVar
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import FilePlace, Segment
+from woodpecker.core.spares import KEEP_MS
 from woodpecker.direct_file import NO_ROOM, DataFile
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Unavailable
+from woodpecker.filesystems import IN_PLACE_FILE_SYSTEMS
 from woodpecker.ownership import fit_in
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
@@ -33,6 +36,7 @@ from woodpecker.segments.file.recovery import (
 )
 from woodpecker.segments.file.seal import seal
 from woodpecker.segments.file.side import SideFile
+from woodpecker.segments.file.spares import Spares
 from woodpecker.segments.file.wake import Wakes
 from woodpecker.segments.file.writer import Disk, FileWriter, open_writers_limit
 from woodpecker.storage.base import ObjectStore
@@ -71,6 +75,8 @@ class FileSegments:
         self._buffers = Buffers()
         self._indexes = Indexes()
         self._wakes = Wakes(runtime)
+        self._spares = Spares(runtime.monotonic_ms)
+        self._expiry: asyncio.TimerHandle | None = None
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
@@ -82,6 +88,8 @@ class FileSegments:
         writer = FileWriter(
             appender, Lane(self._writing), self._disk, self._buffers, timeout_ms=timeout_ms
         )
+        if self._expiry is None:
+            self._expire_spares()
         return place, writer
 
     async def recover(self, ref: SegmentRef, *, token: str) -> Recovered:
@@ -121,6 +129,10 @@ class FileSegments:
             return False
         return await self._run(lambda: self._seal(ref, target, tail, at))
 
+    async def reclaim(self, ref: SegmentRef, path: Path) -> None:
+        log = self._directory.path / ref.log_id
+        await self._run(lambda: self._spares.offer(path, log, ref.segment.id))
+
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
         """See the port: attempts that never opened their segment leave files that no manifest names."""
         return await self._run(lambda: self._held(log_id))
@@ -130,6 +142,10 @@ class FileSegments:
         return await self._run(self._log_ids)
 
     async def close(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        if self._spares.count:
+            await self._run(lambda: self._spares.expire(0))
         self._wakes.close()
         self._writing.stop()
         self._others.stop()
@@ -137,13 +153,14 @@ class FileSegments:
     # ------------------------------------------------------------------ in threads
 
     def _prepare(self, log_id: str, segment: Segment) -> tuple[FilePlace, Appender]:
-        self._directory.check_file_system()
+        is_in_place = self._directory.check_file_system() in IN_PLACE_FILE_SYSTEMS
         place = self._directory.place()
         data_path = self._directory.data_path(log_id, segment)
         side_path = self._directory.side_path(log_id, segment)
         make_directory(data_path.parent)
+        spare = self._spares.take(data_path) if is_in_place else None
         try:
-            file = DataFile.open(data_path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+            file = spare or DataFile.open(data_path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         except FileExistsError:
             raise Unavailable(
                 f"segment {segment.id} was prepared by this writer before ({data_path}): drop it first"
@@ -206,6 +223,9 @@ class FileSegments:
 
     def _drop(self, ref: SegmentRef, *, keep_directory: bool) -> None:
         data_path = self._data_path(ref)
+        # A sweep and a deletion know no end: what they find has to go.
+        if keep_directory and ref.segment.end is not None:
+            self._spares.offer(data_path, data_path.parent, ref.segment.id)
         for path in (data_path, self._directory.side_path(ref.log_id, ref.segment)):
             path.unlink(missing_ok=True)
         self._indexes.forget(ref.log_id, ref.segment.id, ref.segment.token)
@@ -235,6 +255,14 @@ class FileSegments:
         return sorted(path.name for path in self._directory.path.glob("*/") if path.is_dir())
 
     # ------------------------------------------------------------------ helpers
+
+    def _expire_spares(self) -> None:
+        """Now and then, for as long as there are any or may be."""
+        self._expiry = None
+        if not self._spares.is_empty:
+            self._others.put(lambda: self._spares.expire(KEEP_MS))
+            loop = asyncio.get_running_loop()
+            self._expiry = loop.call_later(KEEP_MS / 4000, self._expire_spares)
 
     def _data_path(self, ref: SegmentRef) -> Path:
         """Raises: Unavailable: it is elsewhere."""

@@ -371,7 +371,8 @@ class FileWriter:
         path = self._appender.file.path
         if self._failure is None:
             self._fail(lambda: OutcomeUnknown(f"{path}: the writer was abandoned while writing"))
-        await self._release(lambda: self._appender.close(trim=False))
+        # A file without blocks may be a spare, with all its old ones.
+        await self._release(lambda: self._appender.close(trim=not self._submitted_bytes))
 
     async def _release(self, work: Callable[[], None]) -> None:
         self._is_released = True

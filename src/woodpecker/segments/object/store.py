@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 
 from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
@@ -170,6 +171,9 @@ class ObjectSegments:
     ) -> bool:
         """Never possible: blocks are objects of their own."""
         return False
+
+    async def reclaim(self, ref: SegmentRef, path: Path) -> None:
+        """This kind has no use for a file."""
 
     async def hand_over(self, ref: SegmentRef) -> bool:
         """False: every client is as close to the bucket as any other."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from pathlib import Path
 
 from woodpecker.codec.messages import Tell
 from woodpecker.core.ids import Kind
@@ -150,6 +151,9 @@ class QuorumSegments:
     ) -> bool:
         """Never possible: the blocks are on nodes, the object in a bucket."""
         return False
+
+    async def reclaim(self, ref: SegmentRef, path: Path) -> None:
+        """This kind has no use for a file."""
 
     async def hand_over(self, ref: SegmentRef) -> bool:
         """Tell the members that there is something to seal; True if one of them heard it."""

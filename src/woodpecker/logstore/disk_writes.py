@@ -1,0 +1,217 @@
+"""How groups get into the journal files of a directory.
+
+Journal files are written around the page cache where the file system can, by one thread for the whole
+directory. Into space that is merely allocated a small synced write takes twice as long as into written
+one, so zeros are written ahead of small writes, by another thread.
+
+A hop to a thread and back costs as much as a quick disk needs for a small write. While nothing else is under
+way and syncs are quick (``core.file_rules.Pace``), such a write is made in the loop's thread: what comes
+meanwhile would have waited for it anyway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import threading
+from collections.abc import Sequence
+from mmap import mmap
+from queue import SimpleQueue
+
+from woodpecker.core.file_rules import Pace
+from woodpecker.direct_file import DataFile
+from woodpecker.logstore.disk import UNIT_BYTES
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.threads import Threads, post
+
+MAX_PARTS = 512  # of one system call; Linux takes 1024
+ZEROS_BYTES = 512 << 10
+ZERO_FOR_BYTES = 128 << 10  # larger writes gain less from zeros than those cost
+INLINE_BYTES = 16 << 10  # more than that has come from several writers: they gain by overlap
+
+_ZEROS = memoryview(mmap(-1, ZEROS_BYTES))
+
+
+class Write:
+    """One group on its way to the disk."""
+
+    __slots__ = ("file", "future", "loop", "offset", "parts", "size_bytes", "took_ms", "zeros")
+
+    def __init__(
+        self, file: DataFile, zeros: ZeroAhead, parts: Sequence[memoryview], offset: int
+    ) -> None:
+        self.file = file
+        self.zeros = zeros
+        self.parts = parts
+        self.offset = offset
+        self.size_bytes = sum(map(len, parts))
+        self.took_ms = 0.0
+        self.loop = asyncio.get_running_loop()
+        self.future: asyncio.Future[None] = self.loop.create_future()
+
+    def run(self) -> None:
+        """Write and sync. Raises: OSError."""
+        self.zeros.take(self.offset + self.size_bytes)
+        at = self.offset
+        for first in range(0, len(self.parts), MAX_PARTS):
+            at = _write_all(self.file, self.parts[first : first + MAX_PARTS], at)
+        self.file.sync()
+
+    def settle(self, error: OSError | None) -> None:
+        """In the loop's thread."""
+        self.parts = ()
+        if self.future.done():
+            return
+        if error is None:
+            self.future.set_result(None)
+        else:
+            self.future.set_exception(error)
+
+
+class Writer:
+    """Writes in order, and nothing any more after a failure: by one thread, or in the loop's (``put``)."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[Write | None] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+        self._error: OSError | None = None
+        self._at_thread = 0  # writes that it has and that are not settled
+        self._usual_bytes = 0.0  # largest of the last writes; falls slowly
+        self._pace = Pace()
+        self._now_ms = SystemRuntime().monotonic_ms  # a real disk has the real time
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it is unknown what the last write left on the disk."""
+        return self._error is not None
+
+    def put(self, write: Write) -> asyncio.Future[None]:
+        if self._may_block(write):
+            self._run(write)
+            self._settle(write, self._error)
+            return write.future
+        self._at_thread += 1
+        if self._thread is None:
+            # a daemon: a disk that hangs must not keep the process from ending
+            self._thread = threading.Thread(
+                target=self._serve, name="woodpecker-journal", daemon=True
+            )
+            self._thread.start()
+        self._queue.put(write)
+        return write.future
+
+    async def close(self) -> None:
+        """Return when what was put before is done."""
+        if self._thread is not None:
+            self._queue.put(None)
+            await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
+            self._thread = None
+
+    def _serve(self) -> None:
+        while True:
+            write = self._queue.get()
+            if write is None:
+                return
+            self._run(write)
+            post(write.loop, self._thread_settled, write, self._error)
+            del write  # it holds buffers; the next may be long in coming
+
+    def _may_block(self, write: Write) -> bool:
+        """Whether the loop may wait for this write."""
+        self._usual_bytes = max(write.size_bytes, self._usual_bytes * 7 / 8)
+        return (
+            self._usual_bytes <= INLINE_BYTES
+            and not self._at_thread
+            and write.zeros.cover(write.offset + write.size_bytes)
+            and self._pace.allows_inline(self._now_ms())
+        )
+
+    def _run(self, write: Write) -> None:
+        if self._error is not None:
+            return
+        began_ms = self._now_ms()
+        try:
+            write.run()
+        except OSError as error:
+            self._error = error
+        write.took_ms = self._now_ms() - began_ms
+
+    def _thread_settled(self, write: Write, error: OSError | None) -> None:
+        self._at_thread -= 1
+        self._settle(write, error)
+
+    def _settle(self, write: Write, error: OSError | None) -> None:
+        """In the loop's thread."""
+        if write.size_bytes <= INLINE_BYTES:
+            self._pace.took(write.took_ms, self._now_ms())
+        if error is None and write.size_bytes <= ZERO_FOR_BYTES:
+            write.zeros.ask(write.offset + write.size_bytes)
+        write.settle(error)
+
+
+class ZeroAhead:
+    """Zeros in front of the groups of one file, written by another thread while groups are small."""
+
+    def __init__(self, file: DataFile, threads: Threads, used_bytes: int) -> None:
+        self._file = file
+        self._threads = threads
+        self._lock = threading.Lock()
+        self._is_asked = False
+        self._is_off = not file.is_direct  # in the page cache an overwrite gains nothing
+        self._end = used_bytes  # everything below was written before: no zeros are written there
+        self._limit = file.size
+
+    def take(self, end: int) -> None:
+        """Before a group is written up to ``end``: no zeros will be written there, nor are now."""
+        if end > self._end:
+            with self._lock:
+                self._end = max(self._end, end)
+
+    def cover(self, end: int) -> bool:
+        """Whether a write up to ``end`` meets what was written before."""
+        return self._is_off or end <= self._end
+
+    def ask(self, position: int) -> None:
+        """After a small group that ends at ``position``: see to it that the next ones meet zeros."""
+        if not self._is_off and not self._is_asked and position + ZEROS_BYTES // 2 > self._end:
+            self._is_asked = True
+            self._threads.put(self._zero)
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_off = True
+
+    def _zero(self) -> None:
+        with self._lock:
+            count = min(ZEROS_BYTES, self._limit - self._end)
+            if count > 0 and not self._is_off:
+                try:
+                    self._file.write(_ZEROS[:count], self._end)
+                    self._end += count
+                except OSError:
+                    self._is_off = True  # the write of a group will meet the same and report it
+        self._is_asked = False
+
+
+def _write_all(file: DataFile, parts: Sequence[memoryview], offset: int) -> int:
+    """Write the parts one behind the other; returns where they end. Raises: OSError."""
+    flags = 0 if file.is_direct else os.RWF_DSYNC
+    left = list(parts)
+    while left:
+        count = os.pwritev(file.fd, left, offset, flags)
+        count -= count % UNIT_BYTES  # after a short write: go on from a whole unit
+        if count <= 0:
+            raise OSError(errno.EIO, "the file system takes no more bytes")
+        offset += count
+        left = _without(left, count)
+    return offset
+
+
+def _without(parts: list[memoryview], count: int) -> list[memoryview]:
+    """What is left of the parts behind their first ``count`` bytes."""
+    for index, part in enumerate(parts):
+        if count < len(part):
+            return [part[count:], *parts[index + 1 :]]
+        count -= len(part)
+    return []

@@ -1,0 +1,67 @@
+r"""Journal files that are written again: a disk overwrites its blocks faster than it fills new ones.
+
+Replay expects zeros behind the last group, and a used file has old records there. So each write to it ends with
+a mark of one unit, which the next write replaces: ``WPUSED1\n``, a random token of 32 hex digits, zeros. The empty
+file ``<number>.<token>.used`` names the token; no payload can know it.
+
+[L32] A used file is cut at its last mark before anybody replays it. (An earlier mark is what a lost write leaves,
+and acknowledged groups follow it.) Without a mark it stays whole: replay then takes the old records for a torn
+end. So do versions that know no marks, which is why a node also cuts its files when it stops.
+
+Everything here blocks.
+"""
+
+from __future__ import annotations
+
+import os
+from mmap import mmap
+from pathlib import Path
+
+from woodpecker.direct_file import DataFile, make_buffer
+from woodpecker.logstore.disk import UNIT_BYTES
+
+SCAN_BYTES = 4 << 20
+_MAGIC, _SUFFIX = b"WPUSED1\n", ".used"
+
+
+def mark_of(token: str) -> memoryview:
+    """The unit that stands behind the last write, aligned."""
+    unit = mmap(-1, UNIT_BYTES)
+    unit.write(_MAGIC + token.encode())
+    return memoryview(unit)
+
+
+def begin(file: DataFile, path: Path, token: str) -> None:
+    """Make a used file empty, before it is synced and named ``path``. Raises: OSError."""
+    file.write(mark_of(token), 0)
+    path.with_suffix(f".{token}{_SUFFIX}").touch(0o600, exist_ok=False)
+
+
+def cut(file: DataFile, end: int | None = None) -> None:
+    """Take the old records off a file that has any. ``end``: of its last write, if known. Raises: OSError."""
+    for note in _notes(file.path):
+        at = _last_mark(file, mark_of(note.suffixes[0][1:])) if end is None else end
+        if at is not None:
+            os.ftruncate(file.fd, at)
+            os.fsync(file.fd)
+        note.unlink()
+
+
+def forget(path: Path) -> None:
+    """No used file has this name any more. Raises: OSError."""
+    for note in _notes(path):
+        note.unlink()
+
+
+def _notes(path: Path) -> list[Path]:
+    return list(path.parent.glob(f"{path.stem}.*{_SUFFIX}"))
+
+
+def _last_mark(file: DataFile, mark: memoryview) -> int | None:
+    buffer, wanted = make_buffer(SCAN_BYTES), bytes(mark)
+    for start in reversed(range(0, file.size, SCAN_BYTES)):
+        count = file.read(memoryview(buffer), start)
+        for at in reversed(range(0, count, UNIT_BYTES)):
+            if buffer[at : at + UNIT_BYTES] == wanted:
+                return start + at
+    return None

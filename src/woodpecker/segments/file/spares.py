@@ -1,0 +1,86 @@
+"""Files of finished segments that wait for the next segment of their log; ``core/spares.py`` has the rules.
+
+A spare is named like a file that an overtaken writer left behind, ``<segment>-spare.seg``. So if this process
+dies, the sweep of any version deletes it, and so does the deletion of the log.
+"""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from woodpecker.core import spares as rules
+from woodpecker.direct_file import DataFile
+
+
+class _Spare(NamedTuple):
+    path: Path
+    size_bytes: int
+    since_ms: float
+
+
+class Spares:
+    """The spares of one process; a log is known by its directory. Everything blocks: call it from a thread."""
+
+    def __init__(self, now_ms: Callable[[], float]) -> None:
+        self._now_ms = now_ms
+        self._lock = threading.Lock()
+        self._kept: list[_Spare] = []
+        self._asked_ms: dict[Path, float] = {}  # when each log last made a file here
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing is left to expire."""
+        return not (self._kept or self._asked_ms)
+
+    @property
+    def count(self) -> int:
+        """How many files wait."""
+        return len(self._kept)
+
+    def offer(self, path: Path, log: Path, segment_id: int) -> None:
+        """Move a file away that is about to be deleted, if its log may soon need one."""
+        with self._lock, suppress(OSError):
+            if log not in self._asked_ms:
+                return
+            found = path.lstat()
+            if found.st_nlink == 1 and rules.is_worth_keeping(
+                found.st_size,
+                of_log=len(self._of(log)),
+                kept_bytes=[spare.size_bytes for spare in self._kept],
+                free_bytes=shutil.disk_usage(log).free,
+            ):
+                moved = path.rename(log / f"{segment_id:012d}-spare.seg")
+                self._kept.append(_Spare(moved, found.st_size, self._now_ms()))
+
+    def take(self, path: Path) -> DataFile | None:
+        """A spare of the log under the new name ``path``; None: it has none. Raises: OSError."""
+        with self._lock:
+            self._asked_ms[path.parent] = self._now_ms()
+            waiting = self._of(path.parent)
+            if not waiting or path.exists():
+                return None
+            self._kept.remove(waiting[0])
+        try:
+            waiting[0].path.rename(path)
+        except FileNotFoundError:
+            return None  # a sweep came first
+        return DataFile.open_to_overwrite(path)
+
+    def expire(self, age_ms: float) -> None:
+        """Delete the spares, and forget the logs, that have waited for so long."""
+        with self._lock:
+            before_ms = self._now_ms() - age_ms
+            old = [spare for spare in self._kept if spare.since_ms <= before_ms]
+            self._kept = self._kept[len(old) :]
+            self._asked_ms = {log: ms for log, ms in self._asked_ms.items() if ms > before_ms}
+        for spare in old:
+            with suppress(OSError):
+                spare.path.unlink()
+
+    def _of(self, log: Path) -> list[_Spare]:
+        return [spare for spare in self._kept if spare.path.parent == log]
