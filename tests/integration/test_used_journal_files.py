@@ -130,9 +130,12 @@ async def test_damage_to_any_unit_of_the_last_write_is_noticed(used):
         assert not (await used.started(used.crashed(damaged)))[1]
 
 
-async def test_the_mark_that_a_lost_write_leaves_is_not_the_end(used):
+@pytest.mark.parametrize("is_torn", [False, True])
+async def test_the_mark_that_a_lost_write_leaves_is_not_the_end(used, is_torn):
     _, changed = await one_write(used)
-    after, _ = await one_write(used)
+    after, last = await one_write(used)
+    if is_torn:
+        after[max(last)] = last[max(last)]
     after[min(changed)] = changed[min(changed)]
     assert not (await used.started(used.crashed(b"".join(after))))[1]
 
@@ -147,7 +150,16 @@ async def test_the_released_version_starts_from_them(used, tmp_path, has_crashed
     assert await used.started(path) == (used.blocks, not has_crashed)
 
 
+async def test_a_node_that_stops_while_it_makes_a_file_leaves_no_old_records(used):
+    (used.path / f"000000000001.{'0' * 32}.used").touch()  # an older version deleted its file
+    await used.append(400_000)
+    await used.append(400_000)
+    await used.node.close()
+    assert {one.suffix for one in used.path.iterdir()} == {"", ".journal"}
+
+
 async def test_a_stored_mark_is_understood(tmp_path):
+    await (await Node.open(DirectoryDisk(tmp_path), SystemRuntime(), settings=SETTINGS)).close()
     token = "0123456789abcdef" * 2
     (tmp_path / f"000000000007.{token}.used").touch()
     units = (b"own", b"WPUSED1\n" + token.encode(), b"old", b"WPUSED1\n" + b"f" * 32)

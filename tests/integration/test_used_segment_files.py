@@ -45,7 +45,7 @@ async def client(tmp_path, monkeypatch):
 
 
 async def sealed(client, segments=1, payload=OLD):
-    log = await client.create_log("a")
+    log = await client.create_log("a", exist_ok=True)
     for _ in range(segments):
         async with await log.open_writer() as writer:
             for each in (b"first", b"second", payload, OLD):
@@ -116,10 +116,15 @@ async def test_a_take_over_ends_before_the_old_blocks_and_a_sweep_finds_spares(
     assert with_old_bytes(tmp_path) == []
 
 
-async def test_an_old_payload_that_looks_like_a_newer_format_stops_no_take_over(client):
+@pytest.mark.parametrize("is_used", [False, True])
+async def test_a_file_with_a_payload_that_looks_like_a_block_is_not_kept(client, tmp_path, is_used):
+    """A take-over would find it behind the end, and refuse a newer format or report damage."""
+    if is_used:
+        await trimmed(client, await sealed(client))
     fields = bytes(16) + struct.pack("<H", 2).ljust(84, b"\0")
     header = MAGIC + bytes(16) + fields + struct.pack("<I", crc32(fields, crc32(MAGIC)))
     log = await trimmed(client, await sealed(client, payload=bytes(124) + header * 1000))
+    assert with_old_bytes(tmp_path) == []
     writer = await log.open_writer()
     await writer.append(b"new")
     await (await log.open_writer()).close()
@@ -158,6 +163,17 @@ async def test_spares_are_few_and_do_not_stay(client, tmp_path, monkeypatch, end
     else:
         await (client.close() if end == "close" else client.delete_log("a"))
     assert with_old_bytes(tmp_path) == []
+
+
+async def test_a_file_counts_until_its_new_segment_closes(client, tmp_path, monkeypatch):
+    monkeypatch.setattr(spares, "TOTAL_BYTES", 3 * len(OLD))
+    log = await sealed(client, 2)
+    await log.trim(4)
+    await drop_trimmed(client.environment, "a")
+    async with await log.open_writer() as writer:
+        await writer.append(b"new")
+        await trimmed(client, log)
+        assert len(with_old_bytes(tmp_path)) == 1
 
 
 @pytest.mark.parametrize(

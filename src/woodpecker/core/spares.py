@@ -1,10 +1,11 @@
 """Which segment and journal files are written again. A disk overwrites its blocks faster than it fills new ones.
 
-[L31] A file is written again only if it has one name and nobody else has it open. The writer looks in this
-order, after the file has lost its old name. (Until then a reader may open it, or a backup may link it.)
+[L31] A file is written again only if it has one name and nobody else has it open. The writer looks in this order,
+after the file has lost its old name. (Until then a reader may open it, or a backup may link it.)
 
 A segment has the old blocks behind its own until it closes. They name an earlier segment, so a take-over of any
-version ends before them. Only the same log gets the file: deleting a log deletes all that it ever held.
+version ends before them. A payload may imitate any block, so a file with such a payload is never kept. Only the
+same log gets the file: deleting a log deletes all that it ever held.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ LEAST_BYTES = 4 << 20
 MOST_BYTES = 320 << 20
 PER_LOG = 2
 PER_JOURNAL = 2
-TOTAL_BYTES = 1 << 30
+# Of the files that wait, and of those that open segments have taken.
+TOTAL_BYTES = 2 << 30
 KEEP_MS = 60_000.0
 # Whoever trims a disk that fills up wants the space now.
-FREE_BYTES = 4 * TOTAL_BYTES
+FREE_BYTES = 2 * TOTAL_BYTES
 
 
 def is_worth_keeping(

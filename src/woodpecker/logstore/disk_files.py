@@ -19,13 +19,13 @@ from typing import NamedTuple, TypeVar
 
 from woodpecker.core import spares
 from woodpecker.direct_file import DataFile
-from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
 from woodpecker.logstore import used_files
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.threads import Threads, post
+from woodpecker.runtime.threads import Lane, Threads, post
 
 READ_KEEP_BYTES = 64 << 20
 THREADS = 4
@@ -68,6 +68,7 @@ class DirectoryDisk:
         except OSError as error:
             raise Unavailable(f"{path}: the disk cannot be used: {error}") from error
         self._threads = Threads("woodpecker-disk", THREADS)
+        self._names = Lane(self._threads)  # so ``close`` comes after a cancelled ``create``
         self._writer = Writer()
         self._buffers = Buffers(READ_KEEP_BYTES)
         self._made: dict[int, DirectoryJournalFile] = {}  # by this process
@@ -90,7 +91,7 @@ class DirectoryDisk:
     async def create(self, number: int, size_bytes: int) -> DirectoryJournalFile:
         path = self._file(number)
         spare = self._spares.pop() if self._spares else None
-        file, used = await self._threads.run(
+        file, used = await self._names.start(
             lambda: _create(path, size_bytes, spare), lambda made: made[0].close()
         )
         made = DirectoryJournalFile(number, file, self._writer, self._threads, self._buffers, used)
@@ -105,7 +106,7 @@ class DirectoryDisk:
     async def delete(self, number: int) -> None:
         path = self._file(number)
         spare = self._as_spare(self._made.pop(number)) if number in self._made else None
-        await self._threads.run(lambda: _delete(path, spare))
+        await self._names.start(lambda: _delete(path, spare))
         if spare is not None:
             self._spares.append(spare)
 
@@ -118,8 +119,8 @@ class DirectoryDisk:
         if self._lock >= 0:
             await self._writer.close()
             if not self._writer.has_failed:
-                with suppress(OSError):  # the next start does the same
-                    await self._threads.run(self._drop_old_records)
+                with suppress(OSError, WoodpeckerError):  # the next start does the same
+                    await self._names.start(self._drop_old_records)
             self._threads.stop()
             lock, self._lock = self._lock, -1
             os.close(lock)
@@ -135,9 +136,11 @@ class DirectoryDisk:
 
     def _drop_old_records(self) -> None:
         self._drop_unfinished()
-        for made in list(self._made.values()):
-            if made.mark is not None:
-                _open(self._file(made.number), made.end).close()
+        for number in used_files.noted(self.path):
+            path, made = self._file(number), self._made.get(number)
+            if path.exists():
+                _open(path, None if made is None else made.end).close()
+            used_files.forget(path)
 
     def _file(self, number: int) -> Path:
         return self.path / f"{number:012d}{_SUFFIX}"
@@ -155,7 +158,7 @@ class DirectoryJournalFile:
         used: _Spare | None = None,
     ) -> None:  # fmt: skip
         self.end = 0
-        self.mark = None if used is None else used_files.mark_of(used.token)
+        self._mark = None if used is None else used_files.mark_of(used.token)
         self.number = number
         self.size_bytes = file.size
         self._file = file
@@ -169,8 +172,8 @@ class DirectoryJournalFile:
 
     def write(self, parts: Sequence[memoryview], offset: int) -> asyncio.Future[None]:
         self.end = offset + sum(map(len, parts))
-        if self.mark is not None and self.end < self.size_bytes:
-            parts = [*parts, self.mark]
+        if self._mark is not None and self.end < self.size_bytes:
+            parts = [*parts, self._mark]
         future = self._writer.put(Write(self._file, self._zeros, parts, offset))
         if not future.done():
             self._begin()

@@ -4,9 +4,9 @@ Replay expects zeros behind the last group, and a used file has old records ther
 a mark of one unit, which the next write replaces: ``WPUSED1\n``, a random token of 32 hex digits, zeros. The empty
 file ``<number>.<token>.used`` names the token; no payload can know it.
 
-[L32] A used file is cut at its last mark before anybody replays it. (An earlier mark is what a lost write leaves,
-and acknowledged groups follow it.) Without a mark it stays whole: replay then takes the old records for a torn
-end. So do versions that know no marks, which is why a node also cuts its files when it stops.
+[L32] Before replay, a used file is cut at a mark behind which none of its records stands. (A lost write leaves an
+earlier mark, and acknowledged groups follow it.) Without such a mark it stays whole, and replay takes the old
+records for damage. So do versions that know no marks, which is why a node also cuts its files when it stops.
 
 Everything here blocks.
 """
@@ -17,8 +17,11 @@ import os
 from mmap import mmap
 from pathlib import Path
 
+from woodpecker.codec.journal import parse_record, seed_of
+from woodpecker.codec.records import decode_disk
 from woodpecker.direct_file import DataFile, make_buffer
 from woodpecker.logstore.disk import UNIT_BYTES
+from woodpecker.logstore.replay import IDENTITY
 
 SCAN_BYTES = 4 << 20
 _MAGIC, _SUFFIX = b"WPUSED1\n", ".used"
@@ -47,6 +50,12 @@ def cut(file: DataFile, end: int | None = None) -> None:
         note.unlink()
 
 
+def noted(directory: Path) -> list[int]:
+    """Numbers of the used files; an older version may have deleted some since."""
+    numbers = (note.name.partition(".")[0] for note in directory.glob(f"*{_SUFFIX}"))
+    return [int(number) for number in numbers if number.isdigit()]
+
+
 def forget(path: Path) -> None:
     """No used file has this name any more. Raises: OSError."""
     for note in _notes(path):
@@ -58,10 +67,14 @@ def _notes(path: Path) -> list[Path]:
 
 
 def _last_mark(file: DataFile, mark: memoryview) -> int | None:
+    state = decode_disk(file.path.with_name(IDENTITY).read_bytes(), where=IDENTITY)
+    seed = seed_of(state.incarnations[0], int(file.path.stem))
     buffer, wanted = make_buffer(SCAN_BYTES), bytes(mark)
     for start in reversed(range(0, file.size, SCAN_BYTES)):
         count = file.read(memoryview(buffer), start)
         for at in reversed(range(0, count, UNIT_BYTES)):
             if buffer[at : at + UNIT_BYTES] == wanted:
                 return start + at
+            if parse_record(memoryview(buffer), seed, at) is not None:
+                return None
     return None

@@ -119,9 +119,11 @@ class Lane:
             self._is_running = True
         self._threads.put(self._turn)
 
-    def start(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Do ``work`` after all that was put before it, even if the future is cancelled."""
-        return _start(self.put, work, None)
+    def start(
+        self, work: Callable[[], T], discard: Callable[[T], object] | None = None
+    ) -> asyncio.Future[T]:
+        """Do ``work`` after all that was put before it, even if the future is cancelled: see ``Threads.run``."""
+        return _start(self.put, work, discard)
 
     def _turn(self) -> None:
         for _ in range(_TURN):

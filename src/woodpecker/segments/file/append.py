@@ -30,6 +30,7 @@ from woodpecker.segments.file.aligned import Buffers
 from woodpecker.segments.file.index import Index
 from woodpecker.segments.file.recovery import try_lock
 from woodpecker.segments.file.side import Hint, SideFile
+from woodpecker.segments.file.spares import allow_as_spare, imitates_a_block
 
 FIRST_ROOM_BYTES = 1 << 20  # ten thousand idle logs must not fill a disk
 MOST_ROOM_BYTES = 64 << 20
@@ -174,6 +175,7 @@ class Appender:
         self._first_us = 0
         self._last_us = 0
         self._hinted = start
+        self._is_plain = True  # no payload imitates a block
 
     def begin(self, start: Position) -> None:
         """Where the segment starts is final; what was published before any block follows it."""
@@ -211,14 +213,17 @@ class Appender:
         self.zeros.take(end)
         own = block.buffer.obj
         if isinstance(own, mmap):  # packed into a buffer of ours, from its beginning
-            own[size : end - start] = bytes(end - start - size)
-            self.file.write(memoryview(own)[: end - start], start)
-            return
-        buffer = self._buffers.take(end - start)
-        buffer[:size] = block.buffer
+            buffer = own
+        else:
+            buffer = self._buffers.take(end - start)
+            buffer[:size] = block.buffer
         buffer[size : end - start] = bytes(end - start - size)
-        self.file.write(memoryview(buffer)[: end - start], start)
-        self._buffers.give(buffer)
+        units = memoryview(buffer)[: end - start]
+        if size > UNIT_BYTES and imitates_a_block(units):
+            self._is_plain = False
+        self.file.write(units, start)
+        if buffer is not own:
+            self._buffers.give(buffer)
 
     def _publish(self, block: PackedBlock) -> None:
         header = block.header
@@ -312,6 +317,8 @@ class Appender:
         try:
             if trim:
                 os.ftruncate(self.file.fd, self.position.offset)
+                if self._is_plain:
+                    allow_as_spare(self.file)
         finally:
             self.file.close()
             self.side.close()

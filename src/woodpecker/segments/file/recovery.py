@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from woodpecker.codec.block import Block, BlockHeader, parse_header
-from woodpecker.codec.header import HEADER_BYTES, MAGIC
+from woodpecker.codec.header import MAGIC
 from woodpecker.core.file_rules import (
     UNIT_BYTES,
     Act,
@@ -97,24 +97,17 @@ class Scan:
         """Header and block at the position, each None if it is not sound."""
         at, where = self.position.offset, self._where(self.position.offset)
         unit = self.window.view(at, UNIT_BYTES)
-        header = self._header(unit, at)
-        if header is None:
+        if unit[: len(MAGIC)] != MAGIC:
+            return None, None
+        try:
+            header = parse_header(unit, where=where)
+        except Corrupt:
             return None, None
         view = self.window.view(at, header.size_bytes)
         try:
             return header, Block.parse(view, where=where)
         except Corrupt:
             return header, None
-
-    def _header(self, unit: memoryview, offset: int) -> BlockHeader | None:
-        """None: no block of this log begins here. Raises: InvalidRequest: one of a newer format does."""
-        # An old payload may look like the header of a newer format, but does not know the log's id.
-        if offset and bytes.fromhex(self.identity.log_id) not in bytes(unit[:HEADER_BYTES]):
-            return None
-        try:
-            return parse_header(unit, where=self._where(offset))
-        except Corrupt:
-            return None
 
     def _add(self, block: Block) -> None:
         header = block.header
@@ -133,7 +126,7 @@ class Scan:
             chunk = self.window.view(offset, 1 << 20)
             at = _find_magic(chunk, 0)
             while at >= 0:
-                header = self._header(chunk[at:], offset + at)
+                header = _header_at(chunk[at:], self._where(offset + at))
                 if header and proves_damage(self.identity, self.position, header):
                     raise self._damage(bad)
                 at = _find_magic(chunk, at + UNIT_BYTES)
@@ -176,6 +169,13 @@ def _find_magic(chunk: memoryview, start: int) -> int:
         if chunk[at : at + len(MAGIC)] == MAGIC:
             return at
     return -1
+
+
+def _header_at(unit: memoryview, where: str) -> BlockHeader | None:
+    try:
+        return parse_header(unit, where=where)
+    except Corrupt:
+        return None
 
 
 def recover(

@@ -2,10 +2,14 @@
 
 A spare is named like a file that an overtaken writer left behind, ``<segment>-spare.seg``. So if this process
 dies, the sweep of any version deletes it, and so does the deletion of the log.
+
+A writer that closes its file gives it the extended attribute ``user.woodpecker.plain`` unless a payload imitates a
+block. Only such files are kept.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import threading
 from collections.abc import Callable
@@ -13,8 +17,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from woodpecker.codec.header import MAGIC
 from woodpecker.core import spares as rules
+from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.direct_file import DataFile
+
+_PLAIN = "user.woodpecker.plain"
+_UNIT_WORDS = UNIT_BYTES // len(MAGIC)
+
+
+def imitates_a_block(units: memoryview) -> bool:
+    """Whether a unit of this padded block, other than the first, begins as blocks do."""
+    return MAGIC in units.cast("Q")[_UNIT_WORDS::_UNIT_WORDS].tobytes()
+
+
+def allow_as_spare(file: DataFile) -> None:
+    """The file is complete, and no payload in it imitates a block."""
+    with suppress(OSError):
+        os.setxattr(file.fd, _PLAIN, b"")
 
 
 class _Spare(NamedTuple):
@@ -30,6 +50,7 @@ class Spares:
         self._now_ms = now_ms
         self._lock = threading.Lock()
         self._kept: list[_Spare] = []
+        self._taken: dict[DataFile, _Spare] = {}
         self._asked_ms: dict[Path, float] = {}  # when each log last made a file here
 
     @property
@@ -45,15 +66,17 @@ class Spares:
     def offer(self, path: Path, log: Path, segment_id: int) -> None:
         """Move a file away that is about to be deleted, if its log may soon need one."""
         with self._lock, suppress(OSError):
-            if log not in self._asked_ms:
+            if log not in self._asked_ms or _PLAIN not in os.listxattr(path):
                 return
             found = path.lstat()
+            self._taken = {file: spare for file, spare in self._taken.items() if file.is_open}
             if found.st_nlink == 1 and rules.is_worth_keeping(
                 found.st_size,
                 of_log=len(self._of(log)),
-                kept_bytes=[spare.size_bytes for spare in self._kept],
+                kept_bytes=[spare.size_bytes for spare in (*self._kept, *self._taken.values())],
                 free_bytes=shutil.disk_usage(log).free,
             ):
+                os.removexattr(path, _PLAIN)
                 moved = path.rename(log / f"{segment_id:012d}-spare.seg")
                 self._kept.append(_Spare(moved, found.st_size, self._now_ms()))
 
@@ -69,7 +92,11 @@ class Spares:
             waiting[0].path.rename(path)
         except FileNotFoundError:
             return None  # a sweep came first
-        return DataFile.open_to_overwrite(path)
+        file = DataFile.open_to_overwrite(path)
+        if file is not None:
+            with self._lock:
+                self._taken[file] = waiting[0]
+        return file
 
     def expire(self, age_ms: float) -> None:
         """Delete the spares, and forget the logs, that have waited for so long."""
