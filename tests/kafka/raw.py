@@ -86,6 +86,16 @@ class Told:
         )
         answer = await self.broker.ask(CreateTopicsRequest(topics=[topic]))
         self.all.append(("create", answer.topics[0].error_code))
+        if answer.topics[0].error_code == 0:
+            await self.served(topic.name, max(partitions, 1) - 1)
+
+    async def served(self, topic, index):
+        """Kafka's controller answers before its broker has heard of a new partition."""
+        while True:
+            await self.offset("served", -1, topic=topic, index=index)
+            if self.all.pop()[1] == 0:
+                return
+            await asyncio.sleep(0.05)
 
     async def produce(self, what, data, *, topic=None, index=0, acks=-1):
         request = ProduceRequest(
@@ -208,6 +218,7 @@ async def administration(broker, topic):
             topics=[GrownTopic(name=topic, count=count)], timeout_ms=10_000
         )
         told.all.append(("grow", count, (await broker.ask(request)).results[0].error_code))
+    await told.served(topic, 2)
     request = MetadataRequest(
         topics=[MetadataTopic(name=name) for name in (topic, f"{topic}-not")],
         allow_auto_topic_creation=False,

@@ -7,7 +7,9 @@ import os
 import re
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
+from pprint import pformat
 
 import pytest
 from tests.kafka import clients, raw
@@ -23,22 +25,39 @@ PROGRAMS = {program.__name__: program for program in clients.PROGRAMS}
 RAW = {program.__name__: program for program in raw.PROGRAMS}
 
 
+@pytest.fixture
+def same(real, ours):
+    """Awaits ``program(address, topic)`` on both servers, and gives what both were told.
+
+    Kafka's broker learns of a change after its controller has answered, so a busy one sometimes tells of the
+    state before. Kafka therefore has three tries, each with a new topic. Woodpecker has one.
+    """
+
+    async def on_kafka(program, topic, attempt):
+        (told,) = await asyncio.gather(program(real, f"{topic}-t{attempt}"), return_exceptions=True)
+        return pformat(told).replace(f"{topic}-t{attempt}", f"{topic}-t1")
+
+    async def run(program, topic):
+        told, kafka = await asyncio.gather(
+            program(ours, f"{topic}-t1"), on_kafka(program, topic, 1)
+        )
+        for attempt in (2, 3):
+            if kafka != pformat(told):
+                kafka = await on_kafka(program, topic, attempt)
+        assert pformat(told) == kafka
+        return told
+
+    return run
+
+
 @pytest.mark.parametrize("name", PROGRAMS)
-async def test_programs_of_users(real, ours, name):
-    program, topic = PROGRAMS[name], name.replace("_", "-")
-    kafka, woodpecker = await asyncio.gather(
-        asyncio.to_thread(program, real, topic), asyncio.to_thread(program, ours, topic)
-    )
-    assert woodpecker == kafka
+async def test_programs_of_users(same, name):
+    assert await same(partial(asyncio.to_thread, PROGRAMS[name]), name.replace("_", "-"))
 
 
 @pytest.mark.parametrize("name", RAW)
-async def test_single_requests(real, ours, name):
-    topic = f"raw-{name}"
-    kafka, woodpecker = await asyncio.gather(
-        raw.run(RAW[name], real, topic), raw.run(RAW[name], ours, topic)
-    )
-    assert woodpecker == kafka
+async def test_single_requests(same, name):
+    assert await same(partial(raw.run, RAW[name]), f"raw-{name}")
 
 
 def lines_of(argv, env=None):
@@ -51,15 +70,11 @@ def lines_of(argv, env=None):
 
 
 @pytest.fixture
-def compare(real, ours):
+def compare(same):
     """Runs ``ARGV ADDRESS TOPIC`` on both servers, and gives the lines that both runs print."""
 
     async def run(argv, topic, env=None):
-        kafka, woodpecker = await asyncio.gather(
-            *(asyncio.to_thread(lines_of, [*argv, one, topic], env) for one in (real, ours))
-        )
-        assert woodpecker == kafka
-        return kafka
+        return await same(lambda *where: asyncio.to_thread(lines_of, [*argv, *where], env), topic)
 
     return run
 
