@@ -20,10 +20,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
+from msgspec import Struct
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.header import MAX_BLOCK_BYTES
@@ -49,7 +49,7 @@ _NOTHING = memoryview(b"")
 Allocate = Callable[[AnyMessage, int], memoryview]
 
 
-class Frame(NamedTuple):
+class Frame(Struct, frozen=True):
     """A message, the request that it is or answers (0: none), the bytes that came with it."""
 
     message: AnyMessage
@@ -145,9 +145,10 @@ class Parser:
             if end < body:
                 self._needed = HEADER_BYTES + meta_bytes
                 break
-            if crc32(data[at + HEADER_BYTES : body], crc32(data[at : at + _COVERED_BYTES])) != crc:
+            meta = data[at + HEADER_BYTES : body]
+            if crc32(meta, crc32(data[at : at + _COVERED_BYTES])) != crc:
                 raise Corrupt("a frame fails its checksum", where="wire")
-            message = _message(data[at + HEADER_BYTES : body])
+            message = _message(meta)
             at = body + payload_bytes
             if not payload_bytes:
                 self._window = self._scratch

@@ -123,12 +123,12 @@ def step(pipeline: Pipeline, event: Event) -> tuple[Pipeline, tuple[Effect, ...]
     if pipeline.has_ended:
         return pipeline, ()
     match event:
+        case Acked():
+            return _acked(pipeline, event)
         case Submit():
             assert event.number == pipeline.sent + 1
             pipeline = replace(pipeline, sent=event.number)
             return pipeline, () if pipeline.is_judging else (Send(),)
-        case Acked():
-            return _acked(pipeline, event)
         case Lost():
             return _lost(pipeline, event.member, has_forgotten=event.has_forgotten)
         case Stopped():
@@ -145,10 +145,10 @@ def _acked(pipeline: Pipeline, event: Acked) -> tuple[Pipeline, tuple[Effect, ..
     if event.member in pipeline.lost:
         return pipeline, ()  # said before it was lost: by now it may have forgotten the block
     acked = list(pipeline.acked)
-    acked[event.member] = max(acked[event.member], min(event.number, pipeline.sent))
-    lac = confirmed(acked, pipeline.acks)
-    moved = replace(pipeline, acked=tuple(acked), lac=max(lac, pipeline.lac))
-    return moved, (Acknowledge(number=lac),) if lac > pipeline.lac else ()
+    number = acked[event.member] = max(acked[event.member], min(event.number, pipeline.sent))
+    if number > pipeline.lac and (lac := confirmed(acked, pipeline.acks)) > pipeline.lac:
+        return replace(pipeline, acked=tuple(acked), lac=lac), (Acknowledge(number=lac),)
+    return replace(pipeline, acked=tuple(acked)), ()
 
 
 def _lost(

@@ -67,7 +67,7 @@ class Desk:
 
     def take(self, frame: Frame) -> None:
         """Hand one request to the handler. Raises: Corrupt: a client does not send this."""
-        message, number, payload = frame
+        message, number, payload = frame.message, frame.request_id, frame.payload
         if type(message) not in _REQUESTS:
             raise Corrupt(f"a {type(message).__name__} from a client", where="wire")
         if type(message) is Ping:

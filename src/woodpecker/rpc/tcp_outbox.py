@@ -13,7 +13,7 @@ from woodpecker.codec.compression import Buffer
 PARTS_AT_ONCE = 256  # of one system call
 FULL_PARTS = 64  # frames of one turn do not wait for its end any more
 SLICE_BYTES = 64 << 10  # copied at most when the socket is full, and joined at most for TLS
-PAUSE_S = 0.0001  # after so long a frame does not wait for others
+PAUSE_MS = 0.1  # after so long a frame does not wait for others
 
 
 class Outbox:
@@ -25,9 +25,15 @@ class Outbox:
 
     Args:
         failed: told why, when the system refuses to send.
+        now_ms: a finer clock than uvloop's, which counts whole milliseconds.
     """
 
-    def __init__(self, transport: asyncio.Transport, failed: Callable[[OSError], None]) -> None:
+    def __init__(
+        self,
+        transport: asyncio.Transport,
+        failed: Callable[[OSError], None],
+        now_ms: Callable[[], float],
+    ) -> None:
         self._transport = transport
         self._failed = failed
         self._loop = asyncio.get_running_loop()
@@ -37,7 +43,8 @@ class Outbox:
         self._bytes = 0
         self._is_blocked = False  # the transport has something left: the socket is full
         self._is_corked = False  # what was put leaves at the end of this turn
-        self._left_s = -PAUSE_S  # when something was sent last
+        self._now_ms = now_ms
+        self._left_ms = -PAUSE_MS  # when something was sent last
         self._is_closed = False
         # told as soon as anything is left; asyncio's TLS means "at least", its sockets "more than"
         transport.set_write_buffer_limits(high=0 if self._is_plain else 1, low=0)
@@ -60,9 +67,9 @@ class Outbox:
             if len(self._parts) >= FULL_PARTS:
                 self.flush()
             return
-        now_s = self._loop.time()
-        if now_s - self._left_s >= PAUSE_S:
-            self._left_s = now_s
+        now_ms = self._now_ms()
+        if now_ms - self._left_ms >= PAUSE_MS:
+            self._left_ms = now_ms
             self.flush()
         else:
             self._is_corked = True
@@ -93,7 +100,7 @@ class Outbox:
 
     def _uncork(self) -> None:
         self._is_corked = False
-        self._left_s = self._loop.time()
+        self._left_ms = self._now_ms()
         self.flush()
 
     def _write(self) -> None:
@@ -106,6 +113,9 @@ class Outbox:
             self._failed(error)
             return
         self._bytes -= sent
+        if not self._bytes:
+            self._parts.clear()
+            return
         while self._parts and sent >= len(self._parts[0]):
             sent -= len(self._parts.popleft())
         if sent:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from woodpecker.rpc.tcp_outbox import FULL_PARTS, PAUSE_S, Outbox
+from woodpecker.rpc.tcp_outbox import FULL_PARTS, PAUSE_MS, Outbox
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -26,7 +26,8 @@ class Plain:
 async def test_frames_leave_at_once_after_a_pause_then_many_then_at_the_end_of_the_turn():
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        outbox = Outbox(Plain(ours), failed=lambda _: None)  # type: ignore[arg-type]
+        loop = asyncio.get_running_loop()
+        outbox = Outbox(Plain(ours), lambda _: None, lambda: loop.time() * 1000)
 
         def came():
             try:
@@ -47,7 +48,7 @@ async def test_frames_leave_at_once_after_a_pause_then_many_then_at_the_end_of_t
         assert came() == b"d"
         outbox.put(b"e")
         assert came() == b"", "others may follow"
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(2 * PAUSE_MS / 1000)
         assert came() == b"e"
         outbox.put(b"f")
         assert came() == b"f"

@@ -158,7 +158,7 @@ class Pipe:
             self._tries = 0
             self.peer.heard(message.pressure)
             self._owner.acknowledged(self, message.number)
-            if is_current:
+            if is_current and self._next <= self._owner.pipeline.sent:
                 self.pump()
         elif isinstance(message, RefusedReply) and is_current:
             self._refused(message)

@@ -330,7 +330,8 @@ class QuorumSegmentWriter:
         if pipe.index in self.pipeline.lost:
             return  # it may have forgotten it since
         self._advance(rules.Acked(member=pipe.index, number=number))
-        self._release()
+        if self.pipeline.lac >= self._first:
+            self._release()
 
     def stopped(self, pipe: Pipe) -> None:
         self._advance(rules.Stopped(member=pipe.index))
