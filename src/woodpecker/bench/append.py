@@ -43,6 +43,7 @@ class AppendPlan:
     rates: Sequence[float] = ()
     is_ladder: bool = False  # rates are shares of what goes in, from light load to nearly too much
     background: bool = False  # seal what is full while the next is written
+    keep_bytes: int | None = None  # retention: the files of what it drops are written again
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +116,7 @@ class _Bench:
         self._limits = limits
         self._plan = wanted.plan
         self._may_roll = wanted.background
+        self._keep_bytes = wanted.keep_bytes
         self._say = say
         self._count = 0
 
@@ -168,6 +170,8 @@ class _Bench:
         log = await self._target.create_log(
             self._client, f"bench-{self._count}", may_roll=self._may_roll
         )
+        if self._keep_bytes is not None:
+            await log.alter(retention_bytes=self._keep_bytes)
         payloads = Payloads(size)
         nodes = self._target.nodes
         meter = None if nodes is None else await NodesMeter.start(nodes)

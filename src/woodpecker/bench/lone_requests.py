@@ -22,8 +22,8 @@ TIMEOUT_MS = 30_000
 
 
 @asynccontextmanager
-async def lone_requests(target: Target) -> AsyncIterator[Measure]:
-    """Slices of single records, each acknowledged before the next; ``entries`` are requests.
+async def lone_requests(target: Target) -> AsyncIterator[tuple[Measure, int]]:
+    """Slices of single records, each acknowledged before the next, and the server's process id.
 
     Raises: Unavailable: the server does not start, or refuses a record.
     """
@@ -60,4 +60,4 @@ async def lone_requests(target: Target) -> AsyncIterator[Measure]:
             done.servers_cpu_seconds = cpu_seconds_of(process.pid) - cpu
             return done
 
-        yield take
+        yield take, process.pid

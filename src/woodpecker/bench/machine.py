@@ -26,11 +26,16 @@ def cpu_seconds() -> float:
 
 def cpu_seconds_of(pid: int) -> float:
     """Processor time of another process so far; 0 where the system does not tell."""
+    return sum(user_and_kernel_seconds(pid))
+
+
+def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
+    """The same, apart."""
     try:
         fields = (_PROC / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
-        return 0.0
-    return (int(fields[11]) + int(fields[12])) / _TICKS
+        return 0.0, 0.0
+    return int(fields[11]) / _TICKS, int(fields[12]) / _TICKS
 
 
 def interpreter_build() -> str:

@@ -71,7 +71,7 @@ async def run(target: Target, wanted: StreamPlan, say: Say) -> list[Row]:
                 rows.append(Row(name=f"NATS: not measured: {error}", figures={}))
         running = await stack.enter_async_context(service(target.url, directory))
         carriers: list[Carrier] = [
-            await stack.enter_async_context(_channel(running, "bench")),
+            await stack.enter_async_context(open_channel(running, "bench")),
             await stack.enter_async_context(_log(target)),
             *others,
         ]
@@ -95,7 +95,8 @@ async def run(target: Target, wanted: StreamPlan, say: Say) -> list[Row]:
 
 
 @asynccontextmanager
-async def _channel(running: Service, name: str) -> AsyncIterator[ChannelCarrier]:
+async def open_channel(running: Service, name: str) -> AsyncIterator[ChannelCarrier]:
+    """A new channel with a producer."""
     channel = await running.client.create_channel(name)
     settings = (
         "`woodpecker up`, a process of its own, over gRPC; synced before each acknowledgement"
@@ -185,7 +186,7 @@ async def _receiving(carrier: Carrier) -> AsyncIterator[_Received]:
 async def _batches(carriers: Sequence[Carrier], wanted: StreamPlan) -> list[Row]:
     """Throughput, until the consumer has everything."""
     payloads = Payloads(wanted.size)
-    measures = {one.name: partial(_through, one, payloads) for one in carriers}
+    measures = {one.name: partial(through, one, payloads) for one in carriers}
     found = await in_turn(measures, wanted.plan, warm_up=tuple(measures), warm_up_s=0.3)
     return [
         Row(
@@ -196,7 +197,8 @@ async def _batches(carriers: Sequence[Carrier], wanted: StreamPlan) -> list[Row]
     ]
 
 
-async def _through(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:
+async def through(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:
+    """Batches, until the consumer has them all."""
     async with _receiving(carrier) as received:
         begin = now()
         done = await loads.many(
@@ -212,9 +214,9 @@ async def _through(carrier: Carrier, payloads: Payloads, seconds: float) -> Slic
 
 async def _beside_a_slow_one(running: Service, wanted: StreamPlan) -> list[Row]:
     """What a consumer gets with, and without, another one on its channel that reads a hundredth of it."""
-    async with _channel(running, "bench-slow") as carrier:
+    async with open_channel(running, "bench-slow") as carrier:
         payloads = Payloads(wanted.size)
-        alone = partial(_through, carrier, payloads)
+        alone = partial(through, carrier, payloads)
 
         async def beside(seconds: float) -> Slice:
             slow = asyncio.create_task(_read_slowly(carrier))

@@ -10,15 +10,13 @@ from typing import NamedTuple
 from woodpecker.bench import append, stream
 from woodpecker.bench.append import AppendPlan, Say
 from woodpecker.bench.figures import Slice
+from woodpecker.bench.lone_entries import lone_entries
 from woodpecker.bench.lone_requests import lone_requests
-from woodpecker.bench.machine import cpu_seconds, now
 from woodpecker.bench.pairs import Plan, in_turn
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target, open_target
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import InvalidRequest
 
-LOGS, ENTRY = 500, bytes(100)
 RATE = 50_000.0
 HEAD = ("| `bench ...` | what | measured | limit of the run | target |", "|---|---|---|---|---|")
 
@@ -89,7 +87,7 @@ async def run(target: Target, plan: Plan, say: Say) -> list[Row]:
 
 async def _kafka(base: str, plan: Plan, say: Say) -> list[Found]:
     say("requests of Kafka's protocol")
-    async with open_target(base) as target, lone_requests(target) as take:
+    async with open_target(base) as target, lone_requests(target) as (take, _):
         found = await in_turn(
             {"ours": take}, _longer(plan), warm_up=("ours",), warm_up_s=plan.seconds
         )
@@ -154,26 +152,8 @@ async def _sizes(
 
 async def _many_logs(target: Target, plan: Plan) -> float:
     """Microseconds of this process for an entry, each in a log, and so in a block, of its own."""
-    writers: list[LogWriter] = []
-    async with target.connect() as client:
-        try:
-            for number in range(LOGS):
-                log = await target.create_log(client, f"lone-{number}")
-                writers.append(await log.open_writer())
-
-            async def rounds(seconds: float) -> Slice:
-                done, cpu, begin = Slice(), cpu_seconds(), now()
-                while now() - begin < seconds:
-                    for future in [writer.submit(ENTRY) for writer in writers]:
-                        await future
-                    done.entries += len(writers)
-                done.cpu_seconds = cpu_seconds() - cpu
-                return done
-
-            found = await in_turn({"ours": rounds}, plan, warm_up=("ours",), warm_up_s=plan.seconds)
-        finally:
-            for writer in writers:
-                await writer.close()
+    async with lone_entries(target) as rounds:
+        found = await in_turn({"ours": rounds}, plan, warm_up=("ours",), warm_up_s=plan.seconds)
     return _micros(found["ours"], lambda one: one.cpu_seconds)
 
 

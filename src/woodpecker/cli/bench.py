@@ -42,6 +42,10 @@ def append(
     background: Annotated[
         bool, typer.Option("--background", help="seal full segments meanwhile")
     ] = False,
+    keep: Annotated[
+        int | None,
+        typer.Option(min=1, metavar="BYTES", help="seal, and trim to this size, meanwhile"),
+    ] = None,
     quick: Quick = False,
 ) -> None:
     """Throughput and latency of one writer; with --plot also a ladder of loads, unless --rate names them."""
@@ -61,7 +65,8 @@ def append(
         in_flight=in_flight or (() if only else bench.IN_FLIGHT),
         rates=rate or (() if only else (5_000.0,)),
         is_ladder=run.plot is not None and not rate,
-        background=background,
+        background=background or keep is not None,
+        keep_bytes=keep,
     )
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
@@ -301,6 +306,17 @@ def targets(
 
     plan = Plan(pairs=pairs or (2 if quick else 10), seconds=seconds or (0.2 if quick else 0.8))
     measure(run, lambda target, say: bench.run(target, plan, say))
+
+
+@app.command("profile")
+@measuring
+def profile(
+    run: Run, seconds: Annotated[int, typer.Option(min=1, help="of each load")] = 5
+) -> None:
+    """Where the processor time of `targets` goes, in clients and servers. Needs py-spy."""
+    from woodpecker.bench import profile as bench
+
+    measure(run, lambda target, say: bench.run(target, seconds, say))
 
 
 @app.command("guard")
