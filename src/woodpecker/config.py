@@ -220,6 +220,11 @@ _STREAMING = (
         "streaming.tail_bytes", "newest messages that a node keeps in memory for readers",
         STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
     ),
+    _number(
+        "streaming.direct_port",
+        "a second port, where busy Python clients go around gRPC; 0: off (by default any free one, on loopback only)",
+        None, 0, 65_535,
+    ),
 )  # fmt: skip
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import socket
 import typing
@@ -12,6 +13,7 @@ from woodpecker.access import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, ports
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
+from woodpecker.streaming.transport.grpc_route import Route
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.conformance import stream_samples as samples
@@ -42,11 +44,12 @@ def files(tmp_path_factory):
 
 class GrpcPlace:
     def __init__(self, access=None):
+        self.direct_port = None
         self._access = access
 
     async def serve(self, services, address="127.0.0.1:0"):
         server = GrpcServer(address or "127.0.0.1:0", SystemRuntime(), self._access)
-        await server.start(services)
+        await server.start(services, self.direct_port)
         return server
 
     def dialer(self):
@@ -86,6 +89,30 @@ class TestGrpcWithTlsAndToken(StreamTransportSuite):
             tls_key=files.server_key_file,
         )
         return GrpcPlace(access)
+
+
+class Directly:
+    """Each stream has its direct connection before its first frame."""
+
+    @pytest.fixture(autouse=True)
+    def directly(self, place, monkeypatch):
+        place.direct_port, write = 0, Route.write
+
+        async def once_attached(route, frame):
+            route.busy.set()
+            while route._is_client and not (route._direct or route._is_cut):
+                await asyncio.sleep(0.001)
+            await write(route, frame)
+
+        monkeypatch.setattr(Route, "write", once_attached)
+
+
+class TestDirect(Directly, TestGrpc):
+    pass
+
+
+class TestDirectWithTlsAndToken(Directly, TestGrpcWithTlsAndToken):
+    pass
 
 
 def test_there_is_a_sample_of_every_frame_and_request():

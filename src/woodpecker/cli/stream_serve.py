@@ -28,6 +28,7 @@ STORE = ("store", "metadata", "buffer")
 COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
+    "streaming.direct_port",
 )  # fmt: skip
 
 Kafka = Annotated[

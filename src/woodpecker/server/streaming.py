@@ -81,6 +81,7 @@ class ProcessSettings:
     chosen: Mapping[str, int] = field(default_factory=dict)
     when_lost: str = "another process goes by its name; give each node one of its own"
     kafka: KafkaSettings | None = None
+    direct_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,6 +144,7 @@ def make_settings(
         stream=stream,
         chosen=chosen or {},
         access=access,
+        direct_port=values.get("direct_port"),
         console_writes=values.get("console") == "write",
         kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
     )
@@ -215,7 +217,7 @@ class StreamingRole:
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
         )
         parts.push_async_callback(network.serve(address, member.services).close)
-        await listening.start(member.services)
+        await listening.start(member.services, _direct_port(settings))
         parts.push_async_callback(member.stop)
         await process.patiently(member.start)
         if member.node is not None:
@@ -382,6 +384,14 @@ def _why_closed(base: ProcessBase) -> str:
         f"{base.http[0]} can be reached from other machines: let --http listen on 127.0.0.1, and come by "
         "`ssh -L`"
     )
+
+
+def _direct_port(settings: ProcessSettings) -> int | None:
+    """No port that other machines reach is opened unasked."""
+    if not settings.roles.node or settings.direct_port == 0:
+        return None
+    is_local = is_loopback(parse_address(settings.listen, "--listen")[0])
+    return settings.direct_port or (0 if is_local else None)
 
 
 def _make_server(address: str, runtime: Runtime, access: Access) -> GrpcServer:

@@ -29,6 +29,7 @@ GIVEN = {
     "streaming.kafka": "inner@127.0.0.1:9093,outer@127.0.0.1:9094=kafka.example:9092",
     "streaming.client_certificates": "off",
     "streaming.kafka_auto_create": "off",
+    "streaming.direct_port": "7301",
     "streaming.mode": "object",
     "streaming.pchannels": "7",
     "streaming.session_ttl_ms": "9000",

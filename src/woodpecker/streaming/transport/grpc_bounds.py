@@ -29,11 +29,11 @@ class Parser:
         self._message = message
         self._inner = inner_of(message.DESCRIPTOR)
 
-    def __call__(self, data: bytes) -> Message:
+    def __call__(self, data: bytes | memoryview) -> Message:
         """The message. Raises: Refused(INVALID): it has too many values, or is not well formed."""
         check_values(data, self._inner)
         try:
-            return self._message.FromString(data)
+            return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
         except DecodeError:
             raise _malformed() from None
 
@@ -49,7 +49,7 @@ def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementatio
     return found
 
 
-def check_values(data: bytes, inner: Inner, most: int = VALUES_MAX) -> None:
+def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX) -> None:
     """Whether a message on the wire has at most so many values, counted in all that it contains.
 
     Raises: Refused(INVALID): it has more, or is not well formed.
@@ -57,7 +57,7 @@ def check_values(data: bytes, inner: Inner, most: int = VALUES_MAX) -> None:
     if len(data) <= most:  # a value takes a byte at least
         return
     try:
-        left = _count(data, 0, len(data), inner, most)
+        left = _count(bytes(data), 0, len(data), inner, most)
     except IndexError:
         raise _malformed() from None
     if left < 0:

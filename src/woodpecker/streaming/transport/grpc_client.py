@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
+from google.protobuf.message import DecodeError
 
 from woodpecker.access import Access
 from woodpecker.core.backoff import delay_ms
@@ -22,6 +23,7 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.transport import direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_access import client_credentials
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod
 from woodpecker.streaming.transport.grpc_identity import Identity
@@ -66,8 +68,9 @@ class GrpcDialer:
         use_threads_of("grpc")
         access = access or Access()
         self.runtime = runtime
+        self.settings = settings
         self._options = settings.client_options()
-        self._access = access
+        self.access = access
         self._credentials = client_credentials(access)
         self._files = state_of(access)
         self.identity = Identity(runtime, access, keyring)
@@ -108,12 +111,12 @@ class GrpcDialer:
 
     def _look_at_files(self) -> None:
         """What is opened from now on uses the certificates that are there now; streams go on as they are."""
-        files = state_of(self._access)
+        files = state_of(self.access)
         if files == self._files:
             return
         self._files = files
         try:
-            self._credentials = client_credentials(self._access)
+            self._credentials = client_credentials(self.access)
         except (InvalidRequest, OSError) as error:
             _log.warning("the certificates of this client stay as they were: %s", error)
             return
@@ -125,7 +128,7 @@ class GrpcDialer:
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
         if self._credentials is not None:
-            return await why_refused(host, int(port), self._access)
+            return await why_refused(host, int(port), self.access)
         if CUT in cause and await speaks_tls(host, int(port)):
             return "it speaks TLS: give tls_ca (WOODPECKER_TLS_CA)"
         return ""
@@ -133,21 +136,23 @@ class GrpcDialer:
     def run(
         self,
         stream: GrpcStream,
-        write: Coroutine[Any, Any, None],
         read: Coroutine[Any, Any, None],
+        *others: Coroutine[Any, Any, None],
     ) -> None:
-        """Tasks of a stream, which is cut with the dialer. ``read`` ends with the call."""
+        """Tasks of a stream, which is cut with the dialer. ``read`` ends with the call, the others with it."""
         self._made += 1
         number = self._made
         self._streams[number] = stream
 
         async def main() -> None:
-            writing = self.runtime.spawn(write, f"write {stream.what}")
+            tasks = [self.runtime.spawn(work, f"write {stream.what}") for work in others]
             try:
                 await read
             finally:
-                writing.cancel()  # gRPC never ends a write of a call that is cut while it connects
-                await asyncio.gather(writing, return_exceptions=True)
+                # gRPC never ends a write of a call that is cut while it connects
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
                 del self._streams[number]
 
         task = self._tasks[number] = self.runtime.spawn(main(), f"carry {stream.what}")
@@ -263,12 +268,12 @@ class GrpcStream:
         except Refused:
             self.cut()
             return
-        open_stream: Any = channel.stream_stream(
-            method.path,
-            response_deserializer=method.down.message.FromString,
-        )
-        self._call = open_stream(metadata=self._identity.headers(address, method.path))
-        dialer.run(self, self._write(), self._read())
+        open_stream: Any = channel.stream_stream(method.path)
+        headers = self._identity.headers(address, method.path)
+        self._call = open_stream(metadata=(*headers, (grpc_route.HEADER, "1")))
+        route = self._route = grpc_route.Route(self._call, dialer.settings, is_client=True)
+        self._call.add_done_callback(lambda _: route.cut())
+        dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
 
     async def send(self, frame: Any) -> None:
         await self._out.put(frame)
@@ -285,12 +290,20 @@ class GrpcStream:
         if self._call is not None:
             self._call.cancel()
 
+    async def _go_direct(self, dialer: GrpcDialer) -> None:
+        await self._route.busy.wait()
+        offer = (await self._call.initial_metadata()).get(grpc_route.HEADER, "")
+        timeout_ms = dialer.settings.connect_ms
+        if direct := await direct_port.connect(self._address, offer, dialer.access, timeout_ms):
+            self._route.attach(direct)
+
     async def _write(self) -> None:
         try:
             while (frame := await self._out.take()) is not None:
-                await self._call.write(self._method.up.encode(frame))
+                await self._route.write(self._method.up.encode(frame))
+            await self._route.end_writing()
             await self._call.done_writing()
-        except (Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except (Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError, ConnectionError):
             pass  # the reader learns why
         except (TypeError, ValueError) as error:
             self._refuse(f"{self.what}: a frame cannot be sent as it is: {error}")
@@ -306,13 +319,16 @@ class GrpcStream:
 
     async def _read(self) -> None:
         try:
-            while (message := await self._call.read()) is not grpc.aio.EOF:
-                frame = self._method.down.decode(message)
+            down = self._method.down
+            while (data := await self._route.read()) is not None:
+                frame = down.decode(down.message.FromString(data))  # type: ignore[arg-type]  # any buffer
                 if frame is not None:
                     await self._into.put(frame)
             self._into.close()
         except grpc.aio.AioRpcError as error:
             self._into.close(Refused(self._refusal(error)))
+        except (ConnectionError, DecodeError):
+            self._into.close(ended(self.what))
         except Refused as error:
             self._into.close(error)
         except asyncio.CancelledError:

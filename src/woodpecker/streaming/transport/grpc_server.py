@@ -21,6 +21,8 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.guard import CALLER, Caller, Guard
+from woodpecker.streaming.transport import grpc_route
+from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS, server_credentials
 from woodpecker.streaming.transport.grpc_frames import (
     SERVICES,
@@ -29,6 +31,7 @@ from woodpecker.streaming.transport.grpc_frames import (
     StreamMethod,
     UnaryMethod,
 )
+from woodpecker.streaming.transport.grpc_route import Route
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
 from woodpecker.streaming.transport.pipe import Pipe
@@ -68,6 +71,7 @@ class GrpcServer:
         self._refusals = Refusals(runtime, "this process")
         self._guard = Guard(Keyring(access, runtime), runtime, Rules())
         self._stop_watching: Callable[[], None] = lambda: None
+        self._direct = DirectPort(runtime, access, settings)
         self._server = grpc.aio.server(options=settings.server_options())
         self.address = f"{address.rpartition(':')[0]}:{self._bind(address, access)}"
 
@@ -84,8 +88,10 @@ class GrpcServer:
             raise InvalidRequest(text + "(--port or --listen), or end what runs there") from error
         return port
 
-    async def start(self, services: Services) -> None:
-        """Serve."""
+    async def start(self, services: Services, direct_port: int | None = None) -> None:
+        """Serve; with ``direct_port`` (0: any) also direct connections. Raises: InvalidRequest: it is in use."""
+        if direct_port is not None:
+            await self._direct.listen(self.address, direct_port)
         self._services = services
         self._guard = services.guard or self._guard
         self._stop_watching = self._guard.watch(self._look_again)
@@ -104,6 +110,7 @@ class GrpcServer:
         for task in list(self._tasks.values()):
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await self._direct.close()
         await self._server.stop(GOODBYE_S)
 
     # --- for the methods ---
@@ -168,14 +175,19 @@ class GrpcServer:
     async def _serve_stream(
         self, kind: StreamKind, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
-        end = _ServerEnd(STREAMS[kind], kind, self.settings.request_ms)
+        route = Route(context, self.settings, is_client=False)
+        end = _ServerEnd(route, STREAMS[kind], kind, self.settings.request_ms)
         self._made += 1
         number = self._made
         self._ends[number] = end
         self._spawn(self._work(kind, end), f"serve {kind}")
-        reading = self._spawn(end.read(context, self._runtime), f"read {kind}")
+        reading = self._spawn(end.read(self._runtime), f"read {kind}")
         try:
-            await end.write(context)
+            with self._direct.offer(route) as offer:
+                headers: Any = context.invocation_metadata() or ()
+                if offer and any(name == grpc_route.HEADER for name, _ in headers):
+                    await context.send_initial_metadata(((grpc_route.HEADER, offer),))
+                await end.write()
         except Refused as error:
             await _refuse(context, error)
         finally:
@@ -209,9 +221,11 @@ def _seen(task: asyncio.Task[Any]) -> None:
 class _ServerEnd:
     """The server's end of a stream; it lives on when the call is cancelled under it."""
 
-    def __init__(self, method: StreamMethod, what: str, first_ms: int) -> None:
+    def __init__(self, route: Route, method: StreamMethod, what: str, first_ms: int) -> None:
         self.caller: Caller = CALLER.get()
         self._method = method
+        self._route = route
+        self._what = what
         self._first_ms = first_ms
         self._out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self._into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
@@ -228,43 +242,51 @@ class _ServerEnd:
     def cut(self) -> None:
         self._out.cut()
         self._into.cut()
+        self._route.cut()
 
     def finish(self, reason: Refused | None) -> None:
         """The service is done: the client hears no more than what was sent, and why."""
         self._out.close(reason)
         self._into.refuse()
 
-    async def read(self, context: grpc.aio.ServicerContext[Any, Any], runtime: Runtime) -> None:
+    async def read(self, runtime: Runtime) -> None:
         """Hand on what the client sends."""
         try:
             up = self._method.up
-            data = await self._first(context)
-            while data is not grpc.aio.EOF:
+            data = await self._first()
+            while data is not None:
                 frame = up.decode(up.parse(data))
                 if frame is not None:
                     await self._into.put(frame)
-                data = await context.read()
+                data = await self._route.read()
             await runtime.sleep_ms(CLOSE_PAUSE_MS)
             self._into.close()
         except Refused as error:
             self._out.close(error)
             self._into.cut()
-        except grpc.aio.BaseError:
+        except (grpc.aio.BaseError, ConnectionError):
             self.cut()
 
-    async def _first(self, context: grpc.aio.ServicerContext[Any, Any]) -> Any:
+    async def _first(self) -> Any:
         """What the client begins with. Raises: Refused: nothing came in time."""
         try:
             async with asyncio.timeout(self._first_ms / 1000):
-                return await context.read()
+                return await self._route.read()
         except TimeoutError:
             text = f"nothing came on this stream within {self._first_ms} ms; open it again"
             raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
 
-    async def write(self, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+    async def write(self) -> None:
         """Send what the service hands over, to its end. Raises: Refused: its end."""
-        while (frame := await self._out.take()) is not None:
-            await context.write(self._method.down.encode(frame))
+        try:
+            while (frame := await self._out.take()) is not None:
+                await self._route.write(self._method.down.encode(frame))
+        except ConnectionError:
+            raise ended(self._what) from None
+        except Refused:
+            await self._route.end_writing()
+            raise
+        await self._route.end_writing()
 
 
 async def _refuse(context: grpc.aio.ServicerContext[Any, Any], error: Refused) -> None:

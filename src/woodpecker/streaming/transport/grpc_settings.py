@@ -21,6 +21,7 @@ class GrpcSettings:
         connection_streams: open at once on one connection; further ones are refused.
         reconnect_ms: longest pause between two tries to connect.
         connect_ms: what one try may take: TLS over a slow link needs four round trips and more.
+        direct_from_bytes: a stream that has carried so much asks for a direct connection.
     """
 
     max_frame_bytes: int = 80 * MIB
@@ -31,6 +32,7 @@ class GrpcSettings:
     connection_streams: int = 10_000
     reconnect_ms: int = 1_000
     connect_ms: int = 10_000
+    direct_from_bytes: int = 256 << 10
 
     def client_options(self) -> Options:
         """Of channels."""

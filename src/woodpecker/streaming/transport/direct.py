@@ -1,0 +1,131 @@
+"""A direct connection: the frames of one stream on a socket of their own, each behind its length (u32, big-endian).
+
+It costs less processor time than gRPC does in Python. ``grpc_route.py`` says when a stream uses one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from struct import Struct
+from typing import cast
+
+_LENGTH = Struct(">I")
+LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # of the buffer
+JOINED_BYTES = 64 << 10  # up to here a copy costs less than a system call
+PROBE_S, DEAD_MS = 5, 15_000
+
+
+class Direct(asyncio.BufferedProtocol):
+    """One task reads, one writes. Both raise ConnectionError once the connection is lost."""
+
+    def __init__(self) -> None:
+        self.lost = asyncio.Event()
+        self._transport: asyncio.Transport | None = None
+        self._buffer = memoryview(bytearray(LEAST_BYTES))
+        self._start = self._end = 0  # of what came and was not read
+        self._wanted = 0
+        self._is_deaf = False
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
+
+    async def read(self, max_bytes: int) -> memoryview:
+        """The next frame, good until the next call."""
+        (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
+        if size_bytes > max_bytes:
+            self.abort()
+            raise ConnectionError(f"a frame of {size_bytes} bytes; {max_bytes} are taken at most")
+        return await self._take(size_bytes)
+
+    async def write(self, frame: bytes) -> None:
+        """Send it as soon as the network has taken those before."""
+        await self._writable.wait()
+        transport = self._open()
+        if len(frame) <= JOINED_BYTES:
+            transport.write(_LENGTH.pack(len(frame)) + frame)
+        else:
+            transport.write(_LENGTH.pack(len(frame)))
+            transport.write(memoryview(frame))
+
+    def stop_listening(self) -> None:
+        """Drop what comes from now on; only so is the peer's end seen behind it."""
+        self._is_deaf = True
+        self._start = self._end = 0
+        self._open().resume_reading()
+
+    def abort(self) -> None:
+        """End it at once, or as soon as it is made. Idempotent."""
+        if self._transport is not None and not self.lost.is_set():
+            self._transport.abort()
+        self.connection_lost(None)
+
+    def _open(self) -> asyncio.Transport:
+        if self._transport is None or self.lost.is_set() or self._transport.is_closing():
+            raise ConnectionError("the direct connection is lost")
+        return self._transport
+
+    async def _take(self, size_bytes: int) -> memoryview:
+        self._wanted = size_bytes
+        while self._end - self._start < size_bytes:
+            self._readable.clear()
+            if self._transport is not None or self.lost.is_set():
+                self._make_room(size_bytes)
+                self._open().resume_reading()
+            await self._readable.wait()
+        self._start += size_bytes
+        return self._buffer[self._start - size_bytes : self._start]
+
+    def _make_room(self, size_bytes: int) -> None:
+        """A large frame gets room as its bytes come, not as its length says."""
+        held, room = self._buffer[self._start : self._end], len(self._buffer)
+        if held and self._start + size_bytes <= room:
+            return
+        if len(held) == room:
+            self._buffer = memoryview(bytearray(min(4 * room, size_bytes + LEAST_BYTES)))
+        elif not held and room > KEPT_BYTES:
+            self._buffer = memoryview(bytearray(KEPT_BYTES))
+        self._buffer[: len(held)] = held
+        self._start, self._end = 0, len(held)
+
+    # --- what the loop tells ---
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._writable.set()
+        if self.lost.is_set():
+            self._transport.abort()
+        else:
+            _notice_silence(transport.get_extra_info("socket"))
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer[self._end :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._is_deaf:
+            return
+        self._end += nbytes
+        is_full = self._end == len(self._buffer)
+        if is_full and self._transport is not None:
+            self._transport.pause_reading()
+        if is_full or self._end - self._start >= self._wanted:
+            self._readable.set()
+
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        self._writable.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        for event in (self.lost, self._readable, self._writable):
+            event.set()
+
+
+def _notice_silence(sock: socket.socket) -> None:
+    """A firewall may drop this connection while that of gRPC lives."""
+    with suppress(OSError, AttributeError):  # it has ended already, or this is not Linux
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_MS)

@@ -1,0 +1,105 @@
+"""How the frames of a busy stream move from their gRPC call to a direct connection, in order.
+
+1. A client that can do so sends the header ``wp-direct``. A server with a direct port answers with an offer in
+   the same header: ``<gRPC port> <direct port> <ticket> <answer>``.
+2. Once the stream is busy, the client connects, sends the ticket as a frame, and gets the answer as one. If that
+   fails, the stream stays where it is.
+3. Each side sends ``LEAVING`` by gRPC before its first direct frame; the client does so first.
+4. An empty frame leads back to gRPC, which tells how the stream ends.
+
+The call stays open, and says who the client is. Whichever of the two is cut takes the other with it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import grpc.aio
+
+from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.grpc_settings import GrpcSettings
+
+HEADER = "wp-direct"
+LEAVING = b"\xf8\x7f\x01"  # to protobuf: field 2047, which no frame has
+
+
+class Route:
+    """Encoded frames of one side of ``call``. One task reads, one writes; both may raise ConnectionError.
+
+    Attributes:
+        busy: set when so much has passed that a direct connection pays.
+    """
+
+    def __init__(self, call: Any, settings: GrpcSettings, *, is_client: bool) -> None:
+        self.busy = asyncio.Event()
+        self._call = call
+        self._settings = settings
+        self._passed_bytes = 0
+        self._direct: Direct | None = None
+        self._reads: Direct | None = None
+        self._writes: Direct | None = None
+        self._is_client = is_client
+        # A server waits for its client, which may have given the connection up.
+        self._may_leave = is_client
+        self._is_cut = False
+
+    def attach(self, direct: Direct) -> None:
+        """Ticket and answer were right."""
+        self._direct = direct
+        if self._is_cut:
+            direct.abort()
+
+    async def read(self) -> bytes | memoryview | None:
+        """The next frame, good until the next call; None: the other side has closed."""
+        while True:
+            if self._reads is not None:
+                if frame := await self._reads.read(self._settings.max_frame_bytes):
+                    return frame
+                if self._is_client:
+                    self._reads.abort()  # the server waits for that
+                self._reads = None
+            data = await self._call.read()
+            if data is grpc.aio.EOF:
+                return None
+            if data != LEAVING:
+                return self._counted(data)
+            self._reads, self._may_leave = self._direct, True
+
+    async def write(self, frame: bytes) -> None:
+        """Send one. Raises: ValueError: it is too large."""
+        if self._writes is None and self._direct is not None and self._may_leave:
+            await self._call.write(LEAVING)
+            self._writes = self._direct
+        if self._writes is None:
+            await self._call.write(self._counted(frame))
+        elif len(frame) > self._settings.max_frame_bytes:
+            raise ValueError(f"{len(frame)} bytes are more than {self._settings.max_frame_bytes}")
+        else:
+            await self._writes.write(frame)
+
+    async def end_writing(self) -> None:
+        """Lead the other side back to the call. A server returns when its client has read everything."""
+        if self._writes is None:
+            return
+        if self._is_client:
+            await self._writes.write(b"")
+            return
+        with suppress(TimeoutError, ConnectionError):  # the client then sees a cut
+            async with asyncio.timeout(self._settings.handshake_ms / 1000):
+                self._writes.stop_listening()
+                await self._writes.write(b"")
+                await self._writes.lost.wait()
+
+    def cut(self) -> None:
+        """End the direct connection. Idempotent."""
+        self._is_cut = True
+        if self._direct is not None:
+            self._direct.abort()
+
+    def _counted(self, frame: bytes) -> bytes:
+        self._passed_bytes += len(frame)
+        if self._passed_bytes >= self._settings.direct_from_bytes:
+            self.busy.set()
+        return frame

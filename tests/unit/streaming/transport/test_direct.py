@@ -1,0 +1,137 @@
+"""A busy stream moves to a direct connection, or stays with gRPC; strangers get nothing from the direct port."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import uvloop
+
+from woodpecker.access import Access
+from woodpecker.bench.processes import free_port
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.streaming import frames
+from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.transport import direct_port
+from woodpecker.streaming.transport.grpc_client import GrpcDialer
+from woodpecker.streaming.transport.grpc_route import HEADER
+from woodpecker.streaming.transport.grpc_server import GrpcServer
+from woodpecker.streaming.transport.grpc_settings import GrpcSettings
+from woodpecker.testing.conformance.stream_samples import REFUSAL
+from woodpecker.testing.conformance.stream_transport import Service, refused
+from woodpecker.testing.servers.certificates import make_certificates
+
+SETTINGS = GrpcSettings(direct_from_bytes=1000, max_frame_bytes=8 << 20)
+
+
+def payload_of(size_bytes):
+    return random.Random(size_bytes).randbytes(size_bytes)
+
+
+async def send_as_much(stream):
+    """Each credit is answered with so many bytes; anything else is refused."""
+    while isinstance(frame := await stream.receive(), frames.Credit):
+        messages = frames.Messages(payloads=[payload_of(frame.size_bytes)])
+        await stream.send(frames.Data(consumer=1, seqs=[0], ticks=[0], messages=messages))
+    raise Refused(REFUSAL)
+
+
+@asynccontextmanager
+async def opened(access=None, port=0):
+    service = Service(work=send_as_much)
+    server = GrpcServer("127.0.0.1:0", SystemRuntime(), access, SETTINGS)
+    dialer = GrpcDialer(SystemRuntime(), access, SETTINGS)
+    try:
+        await server.start(service.all, port)
+        yield server, service, dialer.endpoint(server.address).consume()
+    finally:
+        await dialer.close()
+        await server.close()
+
+
+async def exchange(stream, *sizes):
+    for size_bytes in sizes:
+        await stream.send(frames.Credit(size_bytes=size_bytes))
+    for size_bytes in sizes:
+        assert list((await stream.receive()).messages.payloads) == [payload_of(size_bytes)]
+
+
+async def until_direct(stream):
+    while stream._route._reads is None:
+        await exchange(stream, 1000, 1, 20_000, 2)
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_path, run, has_tls):
+    files = make_certificates(tmp_path)
+    access = Access(
+        tls_ca=files.ca_file, tls_cert=files.server_certificate_file, tls_key=files.server_key_file
+    )
+
+    async def main():
+        async with opened(access if has_tls else None) as (_, _, stream):
+            await until_direct(stream)
+            await exchange(stream, *range(16_350, 16_390), 6 << 20, 1, 300_000, 1 << 20, 0)
+            await stream.send(frames.Credit(size_bytes=3 << 20))
+            await stream.send(frames.Close())
+            assert isinstance(await stream.receive(), frames.Data)
+            assert (await refused(stream.receive())).refusal == REFUSAL
+
+    run(main())
+
+
+async def test_a_stream_stays_with_grpc_if_the_port_is_not_reached(caplog):
+    caplog.set_level("INFO", "woodpecker.streaming")
+    async with opened() as (server, _, stream):
+        await server._direct.close()
+        while "is not reached" not in caplog.text:
+            await exchange(stream, 1000)
+        await exchange(stream, 1, 300_000)
+
+
+async def test_a_lost_connection_cuts_the_stream_on_both_sides():
+    async with opened() as (_, service, stream):
+        await until_direct(stream)
+        stream._route._direct.abort()
+        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
+        assert (await service.ends.get()).refusal.kind is Class.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("sent", "kind"), [(b"\xff" * 4, Class.UNKNOWN), (b"\0\0\0\1\xff", Class.INVALID)]
+)
+async def test_what_is_no_frame_ends_the_stream(sent, kind):
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        stream._route._direct._transport.write(sent)
+        assert (await refused(stream.receive())).refusal.kind is kind
+
+
+async def test_a_ticket_is_good_once_and_not_behind_a_forwarded_port():
+    async with opened() as (server, _, stream):
+        offer = (await stream._call.initial_metadata())[HEADER]
+        assert await direct_port.connect("127.0.0.1:1", offer, Access(), 10_000) is None
+        await until_direct(stream)
+        assert await direct_port.connect(server.address, offer, Access(), 10_000) is None
+        await exchange(stream, 5)
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\0\0\0\x20" + b"0" * 32])
+async def test_a_stranger_hears_nothing(sent):
+    port = free_port()
+    async with opened(port=port) as (_, _, stream):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(sent)
+        with suppress(ConnectionResetError):
+            assert await reader.read() == b""
+        writer.close()
+        await until_direct(stream)
+
+
+async def test_a_port_in_use_is_refused():
+    port = free_port()
+    async with opened(port=port):
+        with pytest.raises(InvalidRequest, match="give another --direct-port"):
+            await opened(port=port).__aenter__()
