@@ -6,6 +6,7 @@ It costs less processor time than gRPC does in Python. ``grpc_route.py`` says wh
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from contextlib import suppress
 from struct import Struct
@@ -14,7 +15,9 @@ from typing import cast
 _LENGTH = Struct(">I")
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # of the buffer
 JOINED_BYTES = 64 << 10  # up to here a copy costs less than a system call
-PROBE_S, DEAD_MS = 5, 15_000
+IDLE_S = 5
+PROBE_S = 5
+DEAD_MS = 60_000  # also of a peer that lives and reads nothing
 
 
 class Direct(asyncio.BufferedProtocol):
@@ -32,7 +35,11 @@ class Direct(asyncio.BufferedProtocol):
 
     async def read(self, max_bytes: int) -> memoryview:
         """The next frame, good until the next call."""
-        (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
+        idle = asyncio.get_running_loop().call_later(IDLE_S, self._shrink)
+        try:
+            (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
+        finally:
+            idle.cancel()
         if size_bytes > max_bytes:
             self.abort()
             raise ConnectionError(f"a frame of {size_bytes} bytes; {max_bytes} are taken at most")
@@ -57,6 +64,8 @@ class Direct(asyncio.BufferedProtocol):
     def abort(self) -> None:
         """End it at once, or as soon as it is made. Idempotent."""
         if self._transport is not None and not self.lost.is_set():
+            if not self._transport.is_closing():
+                _shut_down(self._transport.get_extra_info("socket"))
             self._transport.abort()
         self.connection_lost(None)
 
@@ -75,6 +84,10 @@ class Direct(asyncio.BufferedProtocol):
             await self._readable.wait()
         self._start += size_bytes
         return self._buffer[self._start - size_bytes : self._start]
+
+    def _shrink(self) -> None:
+        if not self._end:
+            self._buffer = memoryview(bytearray(LEAST_BYTES))
 
     def _make_room(self, size_bytes: int) -> None:
         """A large frame gets room as its bytes come, not as its length says."""
@@ -120,6 +133,13 @@ class Direct(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         for event in (self.lost, self._readable, self._writable):
             event.set()
+
+
+def _shut_down(sock: socket.socket | None) -> None:
+    """Closing alone tells the peer nothing while a forked child has the socket too."""
+    if sock is not None:
+        with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as same:
+            same.shutdown(socket.SHUT_RDWR)
 
 
 def _notice_silence(sock: socket.socket) -> None:

@@ -41,7 +41,7 @@ class DirectPort:
         try:
             self._server = await asyncio.get_running_loop().create_server(
                 self._accept,
-                host.strip("[]"),
+                None if host == "[::]" else host.strip("[]"),  # as gRPC does: IPv4 too
                 port,
                 ssl=context,
                 ssl_handshake_timeout=None if context is None else self._handshake_s,
@@ -50,7 +50,9 @@ class DirectPort:
             raise InvalidRequest(
                 f"cannot listen on {host}:{port}: {error.strerror}; give another --direct-port"
             ) from error
-        self._ports = f"{grpc_port} {self._server.sockets[0].getsockname()[1]}"
+        port = self._server.sockets[0].getsockname()[1]
+        self._ports = f"{grpc_port} {port}"
+        _log.info("direct connections are served at %s:%d", host, port)
 
     @contextmanager
     def offer(self, route: Route) -> Iterator[str]:
@@ -104,6 +106,7 @@ async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> 
             await direct.write(ticket.encode())
             if bytes(await direct.read(TICKET_BYTES)) == answer.encode():
                 found = direct
+                _log.debug("a stream to %s has a direct connection", address)
     except (OSError, ValueError, InvalidRequest) as error:
         _log.info("the direct port of %s is not reached, so gRPC goes on: %r", address, error)
     finally:

@@ -86,11 +86,10 @@ class Route:
         if self._is_client:
             await self._writes.write(b"")
             return
-        with suppress(TimeoutError, ConnectionError):  # the client then sees a cut
-            async with asyncio.timeout(self._settings.handshake_ms / 1000):
-                self._writes.stop_listening()
-                await self._writes.write(b"")
-                await self._writes.lost.wait()
+        with suppress(ConnectionError):  # the client then sees a cut
+            self._writes.stop_listening()
+            await self._writes.write(b"")
+            await self._writes.lost.wait()
 
     def cut(self) -> None:
         """End the direct connection. Idempotent."""

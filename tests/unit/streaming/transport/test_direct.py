@@ -1,6 +1,7 @@
 """A busy stream moves to a direct connection, or stays with gRPC; strangers get nothing from the direct port."""
 
 import asyncio
+import os
 import random
 from contextlib import asynccontextmanager, suppress
 
@@ -13,7 +14,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Class, Refused
-from woodpecker.streaming.transport import direct_port
+from woodpecker.streaming.transport import direct, direct_port
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import HEADER
 from woodpecker.streaming.transport.grpc_server import GrpcServer
@@ -80,6 +81,28 @@ def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_
             assert (await refused(stream.receive())).refusal == REFUSAL
 
     run(main())
+
+
+async def test_a_late_reader_whose_process_has_forked_gets_the_end_whole():
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        inherited = os.dup(stream._route._direct._transport.get_extra_info("socket").fileno())
+        for frame in [frames.Credit(size_bytes=20_000)] * 10 + [frames.Close()]:
+            await stream.send(frame)
+        await asyncio.sleep(SETTINGS.handshake_ms / 1000 + 0.5)
+        for _ in range(10):
+            assert isinstance(await stream.receive(), frames.Data)
+        assert (await refused(stream.receive())).refusal == REFUSAL
+        os.close(inherited)
+
+
+async def test_an_idle_connection_gives_its_buffer_back(monkeypatch):
+    monkeypatch.setattr(direct, "IDLE_S", 0)
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        await exchange(stream, 1 << 20, 1 << 20)
+        await asyncio.sleep(0.05)
+        assert len(stream._route._direct._buffer) == direct.LEAST_BYTES
 
 
 async def test_a_stream_stays_with_grpc_if_the_port_is_not_reached(caplog):
