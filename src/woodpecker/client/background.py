@@ -22,7 +22,7 @@ from woodpecker.client.retention import apply_retention, drop_trimmed
 from woodpecker.client.sealing import first_to_seal, hand_over, seal_log
 from woodpecker.codec import keys, records
 from woodpecker.core.backoff import delay_ms
-from woodpecker.core.ids import Kind
+from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
 from woodpecker.errors import NotFound, WoodpeckerError
@@ -288,17 +288,27 @@ class BackgroundWorker:
             if not is_import(manifest, env.runtime.now_us() // 1000):
                 report.deleted += await finish_deletions(env, name)
             return
-        store_ms = await self._store_ms(manifest)
-        await apply_retention(env, manifest, store_ms=store_ms)
-        report.dropped += await drop_trimmed(env, name, log_id=log_id)
-        report.sealed += await seal_log(
-            env, name, log_id=log_id, settle_ms=job.settle_ms, leave_ms=job.leave_ms
-        )
-        report.paged += await spill(env, name, log_id=log_id)
+        # In turn: under full load sealing never catches up, and the disk would fill meanwhile.
+        while await self._trim_and_seal(manifest, job, report):
+            manifest = await env.catalog.read(name, log_id=log_id)
+            if not any(segment.state is State.CLOSED for segment in manifest.segments):
+                break
         if job.sweep:
             report.deleted += await collect_log(env, name, log_id=log_id)
             if manifest.graves:
                 report.deleted += await finish_deletions(env, name)
+
+    async def _trim_and_seal(self, manifest: Manifest, job: _Job, report: WorkReport) -> bool:
+        """One round; whether it sealed anything."""
+        env, name, log_id = self._env, manifest.name, manifest.log_id
+        await apply_retention(env, manifest, store_ms=await self._store_ms(manifest))
+        report.dropped += await drop_trimmed(env, name, log_id=log_id)
+        sealed = await seal_log(
+            env, name, log_id=log_id, settle_ms=job.settle_ms, leave_ms=job.leave_ms, once=True
+        )
+        report.sealed += sealed
+        report.paged += await spill(env, name, log_id=log_id)
+        return sealed > 0
 
     async def _hand_over(self, manifest: Manifest) -> None:
         """All that can be done without rights on the store: tell the nodes that there is work."""

@@ -49,6 +49,7 @@ async def seal_log(
     log_id: str | None = None,
     settle_ms: int = 0,
     leave_ms: int = 0,
+    once: bool = False,
 ) -> int:
     """Seal all CLOSED segments of a log, oldest first; returns how many this call sealed.
 
@@ -56,6 +57,7 @@ async def seal_log(
         settle_ms: leave those closed less than this ago to the process that closed them; by a clock
             that is further away from ours than that, it says nothing.
         leave_ms: likewise, leave them to the nodes that hold them, where there are any to be asked.
+        once: only those that one change of the manifest seals.
     Raises: NotFound: the log is gone. Unavailable, OutcomeUnknown: again later. Corrupt: damage.
     Cancellation: nothing is lost; the next call goes on.
     """
@@ -83,6 +85,8 @@ async def seal_log(
                 where=where,
             ) from error
         count += len(together)
+        if once:
+            return count
 
 
 def _small_ones(

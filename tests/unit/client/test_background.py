@@ -246,6 +246,25 @@ async def test_size_keeps_at_least_what_was_asked_for_across_pages(
     assert await orphans(world.env(), world, log) == []
 
 
+async def test_retention_goes_on_while_sealing_never_catches_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, log = await made(1)
+    await log.alter(retention_bytes=1)
+    seal, kept = sealing.seal_segments, []
+
+    async def while_another_closes(*args) -> None:
+        await seal(*args)
+        kept.append(len((await log._manifest()).segments))
+        if len(kept) < 6:
+            async with await log.open_writer() as writer:
+                await writer.append(b"more")
+
+    monkeypatch.setattr(sealing, "seal_segments", while_another_closes)
+    await run(world.env())
+    assert kept == [1] * 6
+
+
 async def test_the_sweep_gets_over_pages_that_were_trimmed_away_inside_an_upper_page(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
