@@ -11,6 +11,7 @@ import mmap
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 from woodpecker.bench.figures import Slice
@@ -20,6 +21,7 @@ BLOCK_SIZES = (1 << 20, 4 << 20, 8 << 20)
 SMALL_BYTES = 4096
 FILE_BYTES = 128 << 20
 TRY_SECONDS = 0.15
+TRIES = 3
 DIRECT, DSYNC = "O_DIRECT+fdatasync", "RWF_DSYNC"
 
 
@@ -127,13 +129,13 @@ class RawFile:
         self._buffer.close()
 
     def _best(self, file: SyncedFile) -> tuple[str, int]:
-        tried = {
-            (method, size): _write(file, method, self._view[:size], TRY_SECONDS).mb_s
-            for method in file.methods
-            for size in BLOCK_SIZES
-            if size <= self._size
-        }
-        return max(tried, key=tried.__getitem__)
+        """By the best of several tries: one stall of the disk must not make a slower method the limit."""
+        sizes = [size for size in BLOCK_SIZES if size <= self._size]
+        _, method, size = max(
+            (_write(file, method, self._view[:size], TRY_SECONDS / 2).mb_s, method, size)
+            for _, method, size in product(range(TRIES), file.methods, sizes)
+        )
+        return method, size
 
 
 def _write(file: SyncedFile, method: str, data: memoryview, seconds: float) -> Slice:
