@@ -63,7 +63,8 @@ def _corrected(error: Any, typed: Sequence[str]) -> str | None:  # noqa: ANN401
     ]
     if wrong is None and (found := _COMMAND.search(error.message)):
         wrong, known = found[1], sorted(command.commands)
-    near = get_close_matches(wrong or "", known, 1)
+    # What the settings call the LogStore, the flags of a member call its journal.
+    near = get_close_matches((wrong or "").replace("--logstore-", "--journal-"), known, 1)
     if not near or near[0] == wrong:
         return None
     words = [
