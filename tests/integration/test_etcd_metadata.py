@@ -64,7 +64,7 @@ async def test_killed_and_started_again(cluster, store):
         await store.wait_change(KEY, version, 100)
     cluster.members[0].start()
     await asyncio.to_thread(cluster.members[0].wait_ready)
-    found = await store.get(KEY)
+    found = await _until_available(store, lambda: store.get(KEY))
     assert found is not None
     assert found.value == b"one"
     await store.put(KEY, b"two", expect=version)
