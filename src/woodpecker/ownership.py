@@ -32,11 +32,15 @@ def fit_in(made: int, directory: str | Path) -> None:
 
 
 def fit_directory(path: str | Path) -> None:
-    """The same for a directory just made, which is empty."""
+    """The same for a directory just made, which is empty.
+
+    Whoever first uses a directory of the store calls this too: its maker may not have got so far.
+    """
     with suppress(OSError):
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            if not os.listdir(fd):
-                fit_in(fd, os.path.dirname(path))
+            with os.scandir(fd) as names:
+                if next(names, None) is None:
+                    fit_in(fd, os.path.dirname(path))
         finally:
             os.close(fd)

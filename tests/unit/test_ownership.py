@@ -40,3 +40,18 @@ async def test_a_group_that_may_write_may_write_to_all_of_it(tmp_path):
         path for path in (tmp_path / "store").rglob("*") if not path.stat().st_mode & stat.S_IWGRP
     ]
     assert closed == []
+
+
+@pytest.mark.parametrize("mode", ["file", "object"])
+async def test_whoever_finds_a_directory_just_made_fits_it_before_using_it(tmp_path, mode):
+    """Its maker comes too late otherwise: a directory with files in it is left alone."""
+    tmp_path.chmod(0o2775)
+    async with wp.connect(tmp_path, background=False) as client:
+        log = await client.create_log("orders", mode=mode)
+        async with await log.open_writer() as writer:
+            await writer.append(b"paid")
+        await log.objects.put("checkpoint", b"state")
+        sealed = tmp_path / "objects" / log.log_id / "sealed"
+        sealed.mkdir(0o755)
+        await client.run_background()
+    assert sealed.stat().st_mode & stat.S_IWGRP

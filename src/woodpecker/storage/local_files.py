@@ -129,7 +129,7 @@ class Directories:
             self.ensure(parent)
             with contextlib.suppress(FileExistsError):
                 os.mkdir(path)
-                fit_directory(path)
+            fit_directory(path)
             sync_directory(parent)  # also when it was there: its maker may not have got so far
         with self._lock:
             while len(self._synced) >= SYNCED_DIRECTORIES_MAX:

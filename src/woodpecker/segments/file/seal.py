@@ -11,6 +11,7 @@ from pathlib import Path
 
 from woodpecker.direct_file import DataFile
 from woodpecker.errors import Corrupt
+from woodpecker.ownership import fit_directory
 from woodpecker.segments.file.place import make_directory, sync_directory
 from woodpecker.segments.file.recovery import try_lock
 
@@ -28,7 +29,9 @@ def seal(path: Path, target: Path, tail: bytes, at: int) -> bool:
         found = os.fstat(file.fd)
         if not os.path.samestat(found, os.stat(path)):
             return False
-        make_directory(target.parent)
+        for directory in (target.parent.parent, target.parent):
+            make_directory(directory)
+            fit_directory(directory)
         if found.st_nlink > 1:  # done before
             return target.exists() and target.samefile(path)
         if target.parent.stat().st_dev != found.st_dev or target.exists():

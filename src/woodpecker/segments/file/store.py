@@ -18,7 +18,7 @@ from woodpecker.core.spares import KEEP_MS
 from woodpecker.direct_file import NO_ROOM, DataFile
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Unavailable
 from woodpecker.filesystems import IN_PLACE_FILE_SYSTEMS
-from woodpecker.ownership import fit_in
+from woodpecker.ownership import fit_directory, fit_in
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
 from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
@@ -158,6 +158,7 @@ class FileSegments:
         data_path = self._directory.data_path(log_id, segment)
         side_path = self._directory.side_path(log_id, segment)
         make_directory(data_path.parent)
+        fit_directory(data_path.parent)
         spare = self._spares.take(data_path) if is_in_place else None
         try:
             file = spare or DataFile.open(data_path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
