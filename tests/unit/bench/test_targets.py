@@ -34,7 +34,7 @@ def test_a_line_fits_the_table_and_says_what_was_missed(found, line):
     [((targets._file,), 4), pytest.param(targets.PARTS, 10, marks=pytest.mark.slow)],
 )
 async def test_what_is_measured_makes_the_rows_of_the_manual(parts, count, tmp_path, monkeypatch):
-    monkeypatch.setattr(targets, "LOGS", 3)
+    monkeypatch.setattr("woodpecker.bench.lone_entries.LOGS", 3)
     monkeypatch.setattr(targets, "PARTS", parts)
     async with open_target(str(tmp_path)) as target:
         rows = await targets.run(target, Plan(pairs=1, seconds=0.05), lambda _: None)
