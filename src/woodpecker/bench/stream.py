@@ -1,6 +1,6 @@
 """``bench stream``: from a producer to a consumer at the tail, beside the log beneath and NATS JetStream.
 
-The service is one process (``woodpecker up``), reached over gRPC; producer and consumer are in this one.
+The service is one process (``woodpecker up``); producer and consumer are in this one.
 """
 
 from __future__ import annotations
@@ -98,9 +98,7 @@ async def run(target: Target, wanted: StreamPlan, say: Say) -> list[Row]:
 async def open_channel(running: Service, name: str) -> AsyncIterator[ChannelCarrier]:
     """A new channel with a producer."""
     channel = await running.client.create_channel(name)
-    settings = (
-        "`woodpecker up`, a process of its own, over gRPC; synced before each acknowledgement"
-    )
+    settings = "`woodpecker up`, a process of its own; synced before each acknowledgement"
     async with channel.producer() as producer:
         yield ChannelCarrier(channel, producer, settings)
 

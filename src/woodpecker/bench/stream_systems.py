@@ -62,7 +62,7 @@ async def service(store: str, directory: Path, *flags: str) -> AsyncIterator[Ser
 
 
 class ChannelCarrier:
-    """A channel of the service, over gRPC."""
+    """A channel of the service, through the Python client."""
 
     name = "channel"
 
