@@ -348,6 +348,7 @@ async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) 
             segments = await open_segments(client, cluster)
             left = {log: each for log, each in segments.items() if each.kind is not kind}
             if not left:
+                print(f"all {len(by_log)} pchannels are in mode {kind}", file=sys.stderr)
                 return
             if runtime.monotonic_ms() > until_ms:
                 raise Unavailable(
