@@ -360,7 +360,7 @@ class PchannelOwner:
         if writer is not None:
             await self._within_patience(writer.close())
         if life is not None:
-            life.line.end(NotWritten("this owner's life has ended"))
+            life.line.end(NotWritten("this owner leaves"))
             life.leave(max(self.machine.wanted, life.term))
             await life.close()
         self.life = self._writer = self._upkeep = self._log = None
