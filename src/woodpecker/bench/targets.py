@@ -65,7 +65,7 @@ SEALING = Goal(
     "`append --background --mode many --size 16384`", "`file`, 16 KiB, sealing meanwhile", 0.50
 )
 QUORUM = Goal("`append --nodes 3 --in-flight 1`", "`quorum`, 1 KiB, one at a time", 1.9, "x")
-MANY = Goal("`targets`", "`quorum`, lone entry, client's CPU", 45, " µs")
+MANY = Goal("`targets`", "`quorum`, many logs, client's CPU", 45, " µs")
 BATCHES = Goal("`stream`", "channel, batches", 0.67)
 STEADY = Goal("`stream`", "channel, 50,000/s, p99", 8, " ms")
 KAFKA = Goal("`targets`", "lone Kafka request, server's CPU", 150, " µs")
