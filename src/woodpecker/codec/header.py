@@ -8,9 +8,9 @@ once: the digest of the block before lies inside the range. Neither protects aga
 from __future__ import annotations
 
 import struct
-from typing import Any, NamedTuple
 from zlib import crc32
 
+from msgspec import Struct
 from xxhash import xxh3_128_digest
 
 from woodpecker.codec.compression import MASK, Buffer
@@ -34,6 +34,7 @@ HAS_PRODUCERS = 1 << 5  # some batch has a producer: the register must see this 
 HAS_CONTROLS = 1 << 6
 FACTS_BEFORE = 1 << 7  # an earlier block of the segment changes the register: recovery looks back
 KNOWN_FLAGS = (1 << 8) - 1
+_FACTS = HAS_PRODUCERS | HAS_CONTROLS
 
 _DIGEST_AT, _CHAINED_AT, _CRC_AT = 8, 24, 124
 _HEADER = struct.Struct("<8s16s16sHHI16sQQQQIIQqII")
@@ -42,10 +43,10 @@ _MAGIC_CRC = crc32(MAGIC)
 _LIMIT = 1 << 63  # seqs, numbers and times stay below, so that they fit signed fields everywhere
 
 
-class BlockHeader(NamedTuple):
+class BlockHeader(Struct, frozen=True, gc=False):
     """Header of one block. ``lac`` is inclusive, -1 for none; ``body_bytes`` is as stored.
 
-    A tuple, for one is made of every block wherever it passes.
+    The last three fields follow from the others. They are kept because every block is asked for them many times.
     """
 
     log_id: str
@@ -53,7 +54,7 @@ class BlockHeader(NamedTuple):
     epoch: int
     number: int
     base_seq: int
-    count: int  # type: ignore[assignment]  # hides ``tuple.count``, which nobody needs
+    count: int
     base_timestamp_us: int
     lac: int
     flags: int
@@ -62,21 +63,9 @@ class BlockHeader(NamedTuple):
     raw_body_bytes: int
     digest: bytes
     prev_digest: bytes
-
-    @property
-    def size_bytes(self) -> int:
-        """Of the whole block as stored, without alignment padding."""
-        return HEADER_BYTES + self.body_bytes
-
-    @property
-    def end_seq(self) -> int:
-        """The seq after the block's last entry; ``base_seq`` if it has none."""
-        return self.base_seq + self.count
-
-    @property
-    def has_facts(self) -> bool:
-        """Whether the register changes by this block."""
-        return bool(self.flags & (HAS_PRODUCERS | HAS_CONTROLS))
+    size_bytes: int  # of the whole block as stored, without alignment padding
+    end_seq: int  # the seq after the block's last entry; ``base_seq`` if it has none
+    has_facts: bool  # whether the register changes by this block
 
     @property
     def facts_before(self) -> bool:
@@ -110,11 +99,17 @@ def seal_header(
     Raises:
         InvalidRequest: a number is out of range, or an id is not what it should be.
     """
+    size_bytes = len(buffer)
     try:
+        raw_id = bytes.fromhex(log_id)
+        if not len(raw_id) == len(prev_digest) == DIGEST_BYTES:
+            raise ValueError(
+                f"its log's id and the digest before it must have {DIGEST_BYTES} bytes"
+            )
         _HEADER.pack_into(
-            buffer, 0, MAGIC, b"", _exactly_16(prev_digest), VERSION, flags, column_bytes,
-            _exactly_16(bytes.fromhex(log_id)), segment_id, epoch, number, base_seq, count,
-            len(buffer) - HEADER_BYTES, base_timestamp_us, lac, raw_body_bytes, 0,
+            buffer, 0, MAGIC, b"", prev_digest, VERSION, flags, column_bytes, raw_id, segment_id,
+            epoch, number, base_seq, count, size_bytes - HEADER_BYTES, base_timestamp_us, lac,
+            raw_body_bytes, 0,
         )  # fmt: skip
     except (struct.error, ValueError) as error:
         raise InvalidRequest(f"block {number} of segment {segment_id}: {error}") from error
@@ -123,7 +118,8 @@ def seal_header(
     buffer[_DIGEST_AT:_CHAINED_AT] = digest
     header = BlockHeader(
         log_id, segment_id, epoch, number, base_seq, count, base_timestamp_us, lac, flags,
-        column_bytes, len(buffer) - HEADER_BYTES, raw_body_bytes, digest, prev_digest,
+        column_bytes, size_bytes - HEADER_BYTES, raw_body_bytes, digest, prev_digest,
+        size_bytes, base_seq + count, flags & _FACTS != 0,
     )  # fmt: skip
     if not _is_sound(header):
         raise InvalidRequest(f"block {number} of segment {segment_id}: a number is out of range")
@@ -139,19 +135,24 @@ def parse_header(buf: Buffer, *, where: str = "block header") -> BlockHeader:
     """
     if len(buf) < HEADER_BYTES:
         raise Corrupt(f"{where}: {len(buf)} bytes are too few for a block header", where=where)
-    view = memoryview(buf)[:HEADER_BYTES]
-    if view[: len(MAGIC)] != MAGIC:
+    (
+        magic, digest, prev_digest, version, flags, column_bytes, log_id, segment_id, epoch, number,
+        base_seq, count, body_bytes, base_us, lac, raw_bytes, crc,
+    ) = _HEADER.unpack_from(buf)  # fmt: skip
+    if magic != MAGIC:
         raise Corrupt(f"{where}: no block begins here (wrong magic)", where=where)
-    if crc32(view[_CHAINED_AT:_CRC_AT], _MAGIC_CRC) != _CRC.unpack_from(view, _CRC_AT)[0]:
+    if crc32(buf[_CHAINED_AT:_CRC_AT], _MAGIC_CRC) != crc:
         raise Corrupt(f"{where}: the block header fails its checksum", where=where)
-    fields = _HEADER.unpack(view)
-    version, flags = fields[3], fields[4]
     if version != VERSION or flags & ~KNOWN_FLAGS or flags & MASK == MASK:
         raise InvalidRequest(
             f"{where}: block format {version} with flags {flags:#x} was written by a newer version "
             "of Woodpecker; upgrade this one to read it"
         )
-    header = _header(fields)
+    header = BlockHeader(
+        log_id.hex(), segment_id, epoch, number, base_seq, count, base_us, lac, flags,
+        column_bytes, body_bytes, raw_bytes, digest, prev_digest,
+        HEADER_BYTES + body_bytes, base_seq + count, flags & _FACTS != 0,
+    )  # fmt: skip
     if not _is_sound(header):
         raise Corrupt(f"{where}: the block header has impossible lengths or numbers", where=where)
     return header
@@ -163,36 +164,18 @@ def verify_digest(buf: Buffer) -> bool:
     return bool(xxh3_128_digest(view[_CHAINED_AT:]) == view[_DIGEST_AT:_CHAINED_AT])
 
 
-def _header(fields: tuple[Any, ...]) -> BlockHeader:
-    """Header from its unpacked fields; magic, version and CRC are looked at by the caller."""
-    (
-        _, digest, prev_digest, _, flags, column_bytes, log_id, segment_id, epoch, number,
-        base_seq, count, body_bytes, base_us, lac, raw_bytes, _,
-    ) = fields  # fmt: skip
-    return BlockHeader(
-        log_id.hex(), segment_id, epoch, number, base_seq, count, base_us, lac, flags,
-        column_bytes, body_bytes, raw_bytes, digest, prev_digest,
-    )  # fmt: skip
-
-
 def _is_sound(header: BlockHeader) -> bool:
     """Whether lengths fit one another and the limits, and numbers stay in range."""
-    (
-        _, segment_id, epoch, number, base_seq, count, base_us, lac, flags, column_bytes,
-        body_bytes, raw_bytes, _, _,
-    ) = header  # fmt: skip
-    payloads_at = 4 * count + column_bytes
+    raw_bytes, payloads_at = header.raw_body_bytes, 4 * header.count + header.column_bytes
     return (
-        (body_bytes < raw_bytes if flags & MASK else body_bytes == raw_bytes)
-        and count <= MAX_ENTRIES
+        (header.body_bytes < raw_bytes if header.flags & MASK else header.body_bytes == raw_bytes)
+        and header.count <= MAX_ENTRIES
         and payloads_at <= MAX_COLUMN_BYTES
         and 0 <= raw_bytes - payloads_at <= MAX_BODY_BYTES
-        and max(segment_id, epoch, number, base_seq + count, base_us) < _LIMIT
-        and lac >= NO_ENTRY
+        and header.segment_id < _LIMIT
+        and header.epoch < _LIMIT
+        and header.number < _LIMIT
+        and header.end_seq < _LIMIT
+        and header.base_timestamp_us < _LIMIT
+        and header.lac >= NO_ENTRY
     )
-
-
-def _exactly_16(value: bytes) -> bytes:
-    if len(value) != DIGEST_BYTES:
-        raise ValueError(f"an id or digest of {len(value)} bytes instead of {DIGEST_BYTES}")
-    return value

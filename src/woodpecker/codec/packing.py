@@ -8,6 +8,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable
 from itertools import chain
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -32,6 +33,8 @@ from woodpecker.errors import InvalidRequest
 
 _COPY_ONCE_BYTES = 8 << 10  # mean payload from which copying each beats join and copy
 _JOINED_BYTES = 64 << 10
+_NO_HEADER = bytes(HEADER_BYTES)
+_PRODUCER = attrgetter("producer")
 
 Allocate = Callable[[int], memoryview | None]
 
@@ -75,18 +78,17 @@ def pack(
     """
     parts, flags = _columns(draft)
     flags |= FACTS_BEFORE if facts_before else 0
-    count, column_bytes = len(draft.payloads), sum(map(len, parts))
-    _check_limits(draft, 4 * count + column_bytes)
-    lengths = array("I", map(len, draft.payloads))
-    _check_bytes("payloads", sum(lengths), draft.payload_bytes)
+    payloads, optional = draft.payloads, b"".join(parts)
+    count, column_bytes = len(payloads), len(optional)
+    lengths = _lengths(draft, column_bytes)
     raw_bytes = 4 * count + column_bytes + draft.payload_bytes
-    code = code_of(compression)
     buffer = None
-    if code:
-        buffer = _fill_compressed(code, [lengths, *parts, *draft.payloads], raw_bytes, allocate)
+    if compression != "none":
+        code = code_of(compression)
+        buffer = _fill_compressed(code, [lengths, optional, *payloads], raw_bytes, allocate)
         flags |= code if buffer is not None else 0
     if buffer is None:
-        buffer = _fill(draft, [lengths, *parts], raw_bytes, allocate)
+        buffer = _fill(draft, lengths, optional, raw_bytes, allocate)
     timestamps = draft.timestamps
     first_us = timestamps[0] if timestamps else base_timestamp_us
     header = seal_header(
@@ -113,24 +115,27 @@ def _columns(draft: Draft) -> tuple[list[bytes], int]:
     parts: list[bytes] = []
     flags = 0
     if draft.timestamps is not None:
-        parts.append(columns.encode_timestamps(draft.timestamps, draft.count))
+        parts.append(columns.encode_timestamps(draft.timestamps, len(draft.payloads)))
         flags |= HAS_TIMESTAMPS
     if draft.headers is not None:
-        parts.append(columns.encode_headers(draft.headers, draft.count))
+        parts.append(columns.encode_headers(draft.headers, len(draft.payloads)))
         flags |= HAS_HEADERS
     if draft.batches:
-        parts.append(columns.encode_batches(draft.batches, draft.count))
+        parts.append(columns.encode_batches(draft.batches, len(draft.payloads)))
         flags |= HAS_BATCHES
-        flags |= HAS_PRODUCERS if any(batch.producer for batch in draft.batches) else 0
+        flags |= HAS_PRODUCERS if any(map(_PRODUCER, draft.batches)) else 0
     if draft.controls:
         parts.append(columns.encode_controls(draft.controls))
         flags |= HAS_CONTROLS
     return parts, flags
 
 
-def _check_limits(draft: Draft, column_bytes: int) -> None:
-    if draft.count > MAX_ENTRIES:
-        raise InvalidRequest(f"a block of {draft.count} entries: at most {MAX_ENTRIES} are allowed")
+def _lengths(draft: Draft, column_bytes: int) -> array[int]:
+    """Of the payloads. Raises: InvalidRequest: above a limit of this format."""
+    count = len(draft.payloads)
+    column_bytes += 4 * count
+    if count > MAX_ENTRIES:
+        raise InvalidRequest(f"a block of {count} entries: at most {MAX_ENTRIES} are allowed")
     if draft.payload_bytes > MAX_BODY_BYTES:
         raise InvalidRequest(
             f"a block of {draft.payload_bytes} bytes: at most {MAX_BODY_BYTES} are allowed"
@@ -140,26 +145,32 @@ def _check_limits(draft: Draft, column_bytes: int) -> None:
             f"headers and other columns of {column_bytes} bytes in one block: "
             f"at most {MAX_COLUMN_BYTES} are allowed"
         )
+    lengths = array("I", map(len, draft.payloads))
+    if sum(lengths) != draft.payload_bytes:
+        raise _changed("payloads", sum(lengths), draft.payload_bytes)
+    return lengths
 
 
 def _fill(
-    draft: Draft, front: list[Buffer | array[int]], raw_bytes: int, allocate: Allocate | None
+    draft: Draft, lengths: array[int], optional: bytes, raw_bytes: int, allocate: Allocate | None
 ) -> memoryview:
     """Body as it is, in the caller's buffer or one of our own; the header is left to be written."""
     buffer = allocate(HEADER_BYTES + raw_bytes) if allocate else None
     if buffer is None:
-        buffer = memoryview(bytearray().join([bytes(HEADER_BYTES), *front, *draft.payloads]))
-        _check_bytes("body", len(buffer) - HEADER_BYTES, raw_bytes)
+        buffer = memoryview(bytearray().join([_NO_HEADER, lengths, optional, *draft.payloads]))
+        if len(buffer) - HEADER_BYTES != raw_bytes:
+            raise _changed("body", len(buffer) - HEADER_BYTES, raw_bytes)
         return buffer
     buffer = buffer[: HEADER_BYTES + raw_bytes]
     pos = HEADER_BYTES
-    for part in chain([b"".join(front)], _parts(draft)):
+    for part in chain([lengths.tobytes() + optional], _parts(draft)):
         flat = memoryview(part).cast("B")
         end = pos + len(flat)
         if end <= len(buffer):
             buffer[pos:end] = flat
         pos = end
-    _check_bytes("body", pos - HEADER_BYTES, raw_bytes)
+    if pos - HEADER_BYTES != raw_bytes:
+        raise _changed("body", pos - HEADER_BYTES, raw_bytes)
     return buffer
 
 
@@ -177,7 +188,8 @@ def _fill_compressed(
 ) -> memoryview | None:
     """Compressed body behind room for the header; None if it did not shrink."""
     raw = b"".join(parts)
-    _check_bytes("body", len(raw), raw_bytes)
+    if len(raw) != raw_bytes:
+        raise _changed("body", len(raw), raw_bytes)
     body = compress(code, raw)
     if len(body) >= raw_bytes:
         return None
@@ -189,10 +201,9 @@ def _fill_compressed(
     return buffer[:size_bytes]
 
 
-def _check_bytes(what: str, actual: int, expected: int) -> None:
+def _changed(what: str, actual: int, expected: int) -> InvalidRequest:
     """Lengths that disagree would make a block nobody can read: better no block."""
-    if actual != expected:
-        raise InvalidRequest(
-            f"the {what} of a draft should have {expected} bytes but have {actual}: "
-            "a payload must be a buffer of single bytes that does not change"
-        )
+    return InvalidRequest(
+        f"the {what} of a draft should have {expected} bytes but have {actual}: "
+        "a payload must be a buffer of single bytes that does not change"
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
+from msgspec import structs
 from tests.golden.samples import LOG_ID, REGISTER, draft_of, packed, plain_blocks, sealed_object
 from tests.unit.codec.forging import resign_end
 from xxhash import xxh3_128_digest
@@ -209,7 +210,7 @@ def test_only_a_chain_can_be_sealed(wrong: dict[str, object]) -> None:
     builder = IndexBuilder()
     builder.add(first.header, 0)
     with pytest.raises(Corrupt, match="does not follow block 0"):
-        builder.add(second.header._replace(**wrong), len(first.buffer))  # type: ignore[arg-type]
+        builder.add(structs.replace(second.header, **wrong), len(first.buffer))
     with pytest.raises(Corrupt):
         builder.add(second.header, len(first.buffer) - 1)
     builder.add(second.header, len(first.buffer))
