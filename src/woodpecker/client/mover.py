@@ -61,7 +61,7 @@ class Mover:
         self._tell(Wanted(self._pump.env.runtime.monotonic_ms()))
 
     def look_ahead(self) -> None:
-        """After each block."""
+        """After each block, unless the segment is young."""
         if self._task is not None:
             if self._chain.is_overgrown():
                 self._tell(Told.OVERGROWN)

@@ -22,7 +22,7 @@ from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import Block, PackedBlock
 from woodpecker.core.batcher import may_cut
-from woodpecker.core.costs import budget, due_ms, paid_until
+from woodpecker.core.costs import due_ms, paid_until
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End
 from woodpecker.core.timestamps import raised
@@ -110,7 +110,7 @@ class Pump:
         Raises: NotWritten, Overloaded: there is no room where it would be written.
         """
         queue, size = self.queue, len(payload)
-        if self._shut is not None or self.room.is_crowded or queue.drafts:
+        if self._shut is not None or queue.has_line or queue.drafts:
             return False
         self.reserve(size)
         return queue.begin_plain(size) and queue.put_plain(payload, future)
@@ -124,29 +124,30 @@ class Pump:
     def run(self) -> None:
         """Cut and send what may be sent now."""
         self.is_kicked = False
-        while self.queue.drafts and self.error is None and not self._mover.is_stopped:
-            segment = self.chain.current
+        queue, chain = self.queue, self.chain
+        while queue.drafts and self.error is None and not self._mover.is_stopped:
+            segment = chain.current
             if segment is None:
                 self._mover.open()
                 return
-            draft = self.queue.drafts[0]
+            draft = queue.drafts[0]
+            may_linger = chain.options.linger_ms or chain.dollars is not None
             if not may_cut(
-                full=self.queue.is_full(),
+                full=queue.is_full(),
                 in_flight=len(self._in_flight),
                 slots=segment.slots,
                 partial_slots=segment.partial_slots,
                 flushing=draft.is_urgent,
-                linger_over=self._is_linger_over(draft),
+                linger_over=not may_linger or self._is_linger_over(draft),
             ):
                 return
-            self._send(self.queue.pop())
-            self._mover.look_ahead()
+            now_ms = self.env.runtime.monotonic_ms()
+            self._send(queue.pop(), now_ms)
+            if not chain.is_young(now_ms):
+                self._mover.look_ahead()
 
     def _is_linger_over(self, draft: Pending) -> bool:
-        options = self.chain.options
-        if not options.linger_ms and budget(options) is None:
-            return True
-        due = due_ms(options, draft.first_ms, self._paid_until_ms)
+        due = due_ms(self.chain.options, draft.first_ms, self._paid_until_ms)
         left_ms = due - self.env.runtime.monotonic_ms()
         if left_ms <= 0:
             return True
@@ -162,7 +163,7 @@ class Pump:
         self._linger_timer = None
         self.kick()
 
-    def _send(self, draft: Pending) -> None:
+    def _send(self, draft: Pending, now_ms: float) -> None:
         """Pack a draft into the next block and hand it to the segment."""
         block = self._pack(draft)
         if block is None:
@@ -171,14 +172,13 @@ class Pump:
         sent = InFlight(
             draft=draft,
             block=block,
-            sent_ms=self.env.runtime.monotonic_ms(),
+            sent_ms=now_ms,
             segment_seq=self.chain.base_seq,
             facts=Block.parse(block.buffer).facts() if block.header.has_facts else None,
         )
         self._in_flight.append(sent)
-        dollars = budget(self.chain.options)
-        if dollars is not None:
-            self._paid_until_ms = paid_until(self._paid_until_ms, sent.sent_ms, dollars)
+        if self.chain.dollars is not None:
+            self._paid_until_ms = paid_until(self._paid_until_ms, now_ms, self.chain.dollars)
         try:
             future = self.chain.submit(block)
         except BaseException as error:
@@ -194,7 +194,8 @@ class Pump:
     def _pack(self, draft: Pending) -> PackedBlock | None:
         """The draft's block; None: it was refused and the writer has ended."""
         time_us = self._last_timestamp_us
-        if draft.count:  # a block without entries has no time of its own: it must not raise theirs
+        # A block without entries has no time of its own: it must not raise theirs.
+        if draft.payloads:
             time_us = max(self.env.runtime.now_us(), time_us)
         try:
             if draft.timestamps is not None:
@@ -245,19 +246,21 @@ class Pump:
         if self.env.observer is not SILENT:
             self._observe(sent)
             self._show_levels()
-        self.room.let_in()
-        if not self._in_flight:
+        if self.queue.has_line:
+            self.room.let_in()
+        if self._drained is not None and not self._in_flight:
             self._wake_drained()
         if self.queue.drafts:
             self.kick()
 
     def _observe(self, sent: InFlight) -> None:
         kind, observer = str(self.chain.kind), self.env.observer
-        observer.count(Counter.APPENDS, sent.draft.count, kind=kind)
+        size_bytes = sent.block.header.size_bytes
+        observer.count(Counter.APPENDS, sent.block.header.count, kind=kind)
         observer.count(Counter.APPENDED_BYTES, sent.draft.payload_bytes, kind=kind)
         observer.count(Counter.BLOCKS, kind=kind)
-        observer.count(Counter.BLOCK_BYTES, sent.block.header.size_bytes, kind=kind)
-        observer.observe(Histogram.BLOCK_SIZE, sent.block.header.size_bytes, kind=kind)
+        observer.count(Counter.BLOCK_BYTES, size_bytes, kind=kind)
+        observer.observe(Histogram.BLOCK_SIZE, size_bytes, kind=kind)
         latency_ms = self.env.runtime.monotonic_ms() - sent.sent_ms
         observer.observe(Histogram.APPEND_LATENCY, latency_ms, kind=kind)
 
@@ -362,7 +365,7 @@ class Pump:
     async def drain(self) -> None:
         """Wait until no block is in flight; nothing must be sent meanwhile."""
         while self._in_flight and self.error is None:
-            if self._drained is None or self._drained.done():
+            if self._drained is None:
                 self._drained = self.loop.create_future()
             await asyncio.shield(self._drained)
 
@@ -399,8 +402,9 @@ class Pump:
             self._failed(sent, cause)
 
     def _wake_drained(self) -> None:
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
+        drained, self._drained = self._drained, None
+        if drained is not None:
+            drained.set_result(None)
 
     # --- for the mover ---
 

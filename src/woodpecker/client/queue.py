@@ -153,7 +153,8 @@ class Queue:
 
     def close_quick_way(self) -> None:
         """Entries are looked at one by one again."""
-        self.settle()
+        if self._left != self._granted:
+            self.settle()
         self._granted = self._left = _CLOSED
 
     def _open_quick_way(self) -> None:
@@ -305,7 +306,8 @@ class Queue:
 
     def is_full(self) -> bool:
         """Whether the first draft takes no more entries."""
-        self.settle()
+        if self._left != self._granted:
+            self.settle()
         first = self.drafts[0]
         return first is not self._filling or first.payload_bytes >= self.cut_bytes
 

@@ -15,10 +15,11 @@ from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import PackedBlock, pack
 from woodpecker.core.batcher import Draft
 from woodpecker.core.commands import CloseSegment, OpenSegment
+from woodpecker.core.costs import budget
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
-from woodpecker.core.rolling import is_due, is_overgrown, should_prepare
+from woodpecker.core.rolling import is_due, is_overgrown, is_young, should_prepare
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
@@ -52,23 +53,30 @@ class _Open:
 
 
 class SegmentChain:
-    """Segments of one writer, one after the other."""
+    """Segments of one writer, one after the other.
+
+    Attributes:
+        options: the log's, as last read; they count from the next segment on.
+        dollars: its budget by these options; None: it has none.
+        current: the open end, or None: a segment is opened when something waits.
+    """
 
     def __init__(self, env: Environment, name: str, taken: TakenOver) -> None:
         self.owner = taken.owner
         self._env = env
         self._name = name
-        self._manifest = taken.manifest
+        self._learn(taken.manifest)
         self._register = taken.register
         self._open: _Open | None = None
+        self.current: SegmentWriter | None = None
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # ready for the next roll
         self._owner_read: asyncio.Task[bool] | None = None
         self.on_roll: Callable[[], None] | None = None  # the open segment wants to go on elsewhere
 
-    @property
-    def options(self) -> Options:
-        """The log's options as last read; they count from the next segment on."""
-        return self._manifest.options
+    def _learn(self, manifest: Manifest) -> None:
+        self._manifest = manifest
+        self.options: Options = manifest.options
+        self.dollars = budget(manifest.options)
 
     @property
     def timestamp_us(self) -> int:
@@ -79,11 +87,6 @@ class SegmentChain:
     def next_seq(self) -> int:
         """Where the closed part ends, as last read."""
         return self._manifest.next_seq
-
-    @property
-    def current(self) -> SegmentWriter | None:
-        """The open end, or None: a segment is opened when something waits."""
-        return None if self._open is None else self._open.writer
 
     @property
     def cut_bytes(self) -> int:
@@ -170,6 +173,15 @@ class SegmentChain:
         """Whether the open segment holds something and is old enough to be closed."""
         return self.has_blocks and self.age_left_ms() <= 0
 
+    def is_young(self, now_ms: float) -> bool:
+        """Whether neither a roll nor its preparation is due; after most blocks this is all there is to ask."""
+        at = self._open
+        return (
+            at is not None
+            and not (at.is_left or at.writer.wants_roll)
+            and is_young(self.options, at.bytes, at.blocks, now_ms - at.opened_ms)
+        )
+
     def is_roll_due(self) -> bool:
         """Whether the open segment is big or old enough, or its store wants to go on elsewhere."""
         at = self._open
@@ -209,7 +221,7 @@ class SegmentChain:
                 f"log {self._name!r}: epoch {manifest.epoch} owns it now; open a new writer",
                 outcome="not_written",
             )
-        self._manifest = manifest
+        self._learn(manifest)
 
     async def prepare(self) -> None:
         """Read the manifest and make the next segment ready; nothing names it yet.
@@ -265,9 +277,8 @@ class SegmentChain:
             ahead, base_seq=self._manifest.next_seq, prev_digest=self._manifest.digest
         )
         command = OpenSegment(owner=self.owner, segment=segment)
-        self._manifest = await self._env.catalog.change(
-            self._name, command, timeout_ms=self.options.append_timeout_ms
-        )
+        timeout_ms = self.options.append_timeout_ms
+        self._learn(await self._env.catalog.change(self._name, command, timeout_ms=timeout_ms))
         self._ahead = None
         self._begin(segment, writer)
 
@@ -307,7 +318,7 @@ class SegmentChain:
         at = self._open
         assert at is not None
         end = await self._finish(at) if found is None else at.cut_to(found)
-        self._open = None
+        self._open = self.current = None
         if not opens_next:
             await self._close_cas(at, end, register, None)
             return
@@ -335,7 +346,7 @@ class SegmentChain:
         finally:
             await self._forget_ahead()
             if self._open is not None:
-                at, self._open = self._open, None
+                at, self._open, self.current = self._open, None, None
                 await at.writer.abandon()
             if self._owner_read is not None:
                 self._owner_read.cancel()
@@ -357,7 +368,7 @@ class SegmentChain:
         if end is not None:  # dropped for want of blocks, it leaves the checkpoint before it
             history = self._env.history(self._manifest)
             inline, key = await history.store_register(self.owner.log_id, at.segment.id, register)
-        self._manifest = await self._env.catalog.change(
+        manifest = await self._env.catalog.change(
             self._name,
             CloseSegment(
                 owner=self.owner,
@@ -374,6 +385,7 @@ class SegmentChain:
             ),
             timeout_ms=self.options.append_timeout_ms,
         )
+        self._learn(manifest)
         self._env.hub.moved(self.owner.log_id)
         self._env.hub.work(self._name)
 
@@ -385,6 +397,7 @@ class SegmentChain:
             opened_ms=self._env.runtime.monotonic_ms(),
             next_seq=segment.base_seq,
         )
+        self.current = writer
         writer.on_roll = self.on_roll
         writer.begin(segment)
         self._env.hub.moved(self.owner.log_id)

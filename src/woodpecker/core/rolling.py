@@ -37,6 +37,15 @@ def should_prepare(options: Options, *, size_bytes: int, blocks: int) -> bool:
     )
 
 
+def is_young(options: Options, size_bytes: int, blocks: int, age_ms: float) -> bool:
+    """Neither ``is_due`` nor ``should_prepare``, in one call."""
+    return (
+        size_bytes < options.segment_max_bytes * PREPARE_AT
+        and blocks < options.segment_max_blocks * PREPARE_AT
+        and age_ms < options.segment_max_age_s * 1000
+    )
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Moves:
     """How often a log may still go on elsewhere now; grows back with time."""

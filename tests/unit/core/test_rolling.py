@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from woodpecker.core.manifest import Options
@@ -11,6 +13,7 @@ from woodpecker.core.rolling import (
     Moves,
     is_due,
     is_overgrown,
+    is_young,
     moved,
     should_prepare,
 )
@@ -38,6 +41,13 @@ def test_made_ready_before_it_is_due_and_overgrown_long_after():
     assert not is_overgrown(OPTIONS, size_bytes=3999, blocks=39)
     assert is_overgrown(OPTIONS, size_bytes=4000, blocks=1)
     assert is_overgrown(OPTIONS, size_bytes=1, blocks=40)
+
+
+def test_a_segment_is_young_exactly_while_nothing_is_due():
+    for size, blocks, age in product((0, 799, 800, 1000), range(12), (0, 59_999, 60_000)):
+        due = is_due(OPTIONS, size_bytes=size, blocks=blocks, age_ms=age)
+        nearly = should_prepare(OPTIONS, size_bytes=size, blocks=blocks)
+        assert is_young(OPTIONS, size, blocks, age) is not (due or nearly)
 
 
 def test_some_moves_at_once_then_one_now_and_then():
