@@ -15,6 +15,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import StrEnum
 from typing import Protocol
 
@@ -63,6 +64,16 @@ _NEXT = {
 def after(step: Step, *, ok: bool) -> Step:
     """The step after ``step``. FENCED and FAILED end the writer: the block may be in the log."""
     return _NEXT[step, ok]
+
+
+def _order() -> Iterator[Step]:
+    step = Step.WRITE
+    while step not in ENDS:
+        yield step
+        step = after(step, ok=True)
+
+
+ORDER = tuple(_order())  # of the steps, as long as each goes well
 
 
 class Act(StrEnum):

@@ -10,6 +10,7 @@ import pytest
 from woodpecker.core.file_rules import (
     ENDS,
     INLINE_MAX_MS,
+    ORDER,
     PAUSE_FACTOR,
     SLOW_SYNC_MS,
     Act,
@@ -52,6 +53,7 @@ def steps(answers):
 
 def test_a_block_is_acknowledged_after_write_sync_look_publish_in_this_order():
     assert steps({}) == [Step.WRITE, Step.SYNC, Step.LOOK, Step.PUBLISH, Step.ACKNOWLEDGED]
+    assert steps({}) == [*ORDER, Step.ACKNOWLEDGED]
 
 
 def test_a_fence_seen_after_the_sync_ends_the_writer_before_anything_is_shown():

@@ -15,9 +15,9 @@ from mmap import mmap
 
 from woodpecker.codec.block import PackedBlock
 from woodpecker.core.file_rules import (
-    ENDS,
     HINT_EVERY_BLOCKS,
     HINT_EVERY_BYTES,
+    ORDER,
     UNIT_BYTES,
     Position,
     Step,
@@ -184,29 +184,18 @@ class Appender:
 
     def append(self, block: PackedBlock) -> Step:
         """Write one block by the steps of ``core/file_rules``; returns how it ended."""
-        step = Step.WRITE
-        while step not in ENDS:
+        for step, do in _STEPS:
             try:
-                ok = self._do(step, block)
+                if not do(self, block):
+                    return after(step, ok=False)
             except OSError as error:
                 self.error = f"{self.file.path}: {error.strerror or error}"
-                ok = False
-            step = after(step, ok=ok)
-        return step
+                return after(step, ok=False)
+        return Step.ACKNOWLEDGED
 
-    def _do(self, step: Step, block: PackedBlock) -> bool:
-        """Whether it went well. Raises: OSError: it did not."""
-        if step is Step.WRITE:
-            self._write(block)
-        elif step is Step.SYNC:
-            self.file.sync()
-        elif step is Step.LOOK:
-            return not self.side.is_fenced and not self.is_stopped
-        else:
-            self._publish(block)
-        return True
+    # --- the steps: each tells whether it went well, or raises OSError ---
 
-    def _write(self, block: PackedBlock) -> None:
+    def _write(self, block: PackedBlock) -> bool:
         size = len(block.buffer)
         start, end = self.position.offset, self.position.offset + padded(size)
         self.room.ensure(end)
@@ -224,8 +213,16 @@ class Appender:
         self.file.write(units, start)
         if buffer is not own:
             self._buffers.give(buffer)
+        return True
 
-    def _publish(self, block: PackedBlock) -> None:
+    def _sync(self, _: PackedBlock) -> bool:
+        self.file.sync()
+        return True
+
+    def _look(self, _: PackedBlock) -> bool:
+        return not self.side.is_fenced and not self.is_stopped
+
+    def _publish(self, block: PackedBlock) -> bool:
         header = block.header
         self._index.note(self.position, header.base_timestamp_us)
         if self.position.offset == 0:
@@ -235,6 +232,9 @@ class Appender:
         self._last_us = block.last_timestamp_us
         self.position = self.position.after(header)
         self.side.publish(self.position.offset, self.position.seq)
+        return True
+
+    # --- between blocks ---
 
     @property
     def is_hint_due(self) -> bool:
@@ -322,3 +322,6 @@ class Appender:
         finally:
             self.file.close()
             self.side.close()
+
+
+_STEPS = tuple((step, getattr(Appender, f"_{step}")) for step in ORDER)

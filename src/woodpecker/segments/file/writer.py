@@ -44,14 +44,18 @@ _ALONE_MS = 1000.0  # a writer that was silent for so long does not count as ano
 
 
 class Disk:
-    """What the writers of one buffer directory share (used in the loop only)."""
+    """What the writers of one buffer directory share (used in the loop only).
+
+    Attributes:
+        newest: the writer that was used last, where that is known; it has its files open.
+    """
 
     def __init__(self, runtime: Runtime, *, open_writers: int) -> None:
         self.runtime = runtime
         self.pace = Pace()
         self._open_writers = open_writers
         self._open: OrderedDict[FileWriter, None] = OrderedDict()  # the least used first
-        self._newest: FileWriter | None = None  # the last of them, where that is known
+        self.newest: FileWriter | None = None
         self._trimming: asyncio.TimerHandle | None = None
         self._last: object = None
         self._last_ms = -_ALONE_MS
@@ -68,9 +72,7 @@ class Disk:
 
     def used(self, writer: FileWriter) -> None:
         """``writer`` has its files open and uses them; others are parked if too many have."""
-        if writer is self._newest:
-            return
-        self._newest = writer
+        self.newest = writer
         self._open[writer] = None
         self._open.move_to_end(writer)
         self._park_down_to(self._open_writers)
@@ -88,7 +90,7 @@ class Disk:
             if len(self._open) <= limit:
                 return
             oldest = next(iter(self._open))
-            self._newest = None
+            self.newest = None
             if oldest.park():
                 del self._open[oldest]
             else:
@@ -105,7 +107,7 @@ class Disk:
     def released(self, writer: FileWriter) -> None:
         """``writer`` has no files open any more, or never will again."""
         self._open.pop(writer, None)
-        self._newest = None
+        self.newest = None
 
 
 def open_writers_limit() -> int:
@@ -181,7 +183,8 @@ class FileWriter:
     def reserve(self, size_bytes: int) -> None:
         end = self._submitted_bytes + padded(size_bytes) + _MARGIN_BYTES
         try:
-            self._make_usable()
+            if self._disk.newest is not self:
+                self._make_usable()
             if self._failure is None:
                 self._appender.room.ensure(end)
         except OSError as error:
@@ -192,7 +195,7 @@ class FileWriter:
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
         future: asyncio.Future[None] = self._loop.create_future()
-        is_usable = self._try_to_use()
+        is_usable = (self._disk.newest is self and not self._held) or self._try_to_use()
         if self._failure is not None:
             future.set_exception(self._failure())
             return future
@@ -257,7 +260,7 @@ class FileWriter:
     def _append_inline(self, job: _Job, now_ms: float) -> None:
         """Write, sync and acknowledge in the loop: the one place where the loop waits for a disk."""
         step = self._appender.append(job.block)
-        self._settle(job, step, self._disk.runtime.monotonic_ms() - now_ms)
+        self._settle(job, step, now_ms, self._disk.runtime.monotonic_ms())
         self._appender.afterwards()
         if self._appender.is_hint_due:
             self._lane.put(self._appender.write_hint)
@@ -268,16 +271,16 @@ class FileWriter:
             return
         begin_ms = self._disk.runtime.monotonic_ms()
         step = self._appender.append(job.block)
-        took_ms = self._disk.runtime.monotonic_ms() - begin_ms
+        end_ms = self._disk.runtime.monotonic_ms()
         if step is not Step.ACKNOWLEDGED:
             self._appender.is_stopped = True
-        post(self._loop, self._settle, job, step, took_ms)
+        post(self._loop, self._settle, job, step, begin_ms, end_ms)
         if step is Step.ACKNOWLEDGED:
             self._appender.afterwards()
             if self._appender.is_hint_due:
                 self._appender.write_hint()
 
-    def _settle(self, job: _Job, step: Step, took_ms: float) -> None:
+    def _settle(self, job: _Job, step: Step, begin_ms: float, end_ms: float) -> None:
         """Resolve the oldest job, which is this one; a failure fails all that wait."""
         if self._failure is not None:
             return  # this job has failed with the others already
@@ -288,7 +291,7 @@ class FileWriter:
         if not job.future.done():
             job.future.set_result(None)
         if len(job.block.buffer) <= INLINE_MAX_BYTES:
-            self._disk.pace.took(took_ms, self._disk.runtime.monotonic_ms())
+            self._disk.pace.took(end_ms - begin_ms, end_ms)
         else:
             self._take_back(job.block)
 
