@@ -13,27 +13,23 @@ from woodpecker.codec.compression import Buffer
 PARTS_AT_ONCE = 256  # of one system call
 FULL_PARTS = 64  # frames of one turn do not wait for its end any more
 SLICE_BYTES = 64 << 10  # copied at most when the socket is full, and joined at most for TLS
-PAUSE_MS = 0.1  # after so long a frame does not wait for others
 
 
 class Outbox:
     """The sending half of one connection.
 
-    A frame after a pause leaves at once: the other side begins while we go on. Those that follow soon leave
-    together at the end of their turn of the loop, or when they are many. Parts go from where they are to the
-    socket; only when it is full is one slice handed to asyncio's transport, which then waits for room.
+    The first frame after something was received leaves at once: the other side begins while we go on. Those that
+    follow leave together at the end of their turn of the loop, or when they are many. Parts go from where they are
+    to the socket; only when it is full is one slice handed to asyncio's transport, which then waits for room.
 
     Args:
         failed: told why, when the system refuses to send.
-        now_ms: a finer clock than uvloop's, which counts whole milliseconds.
+    Attributes:
+        is_awaited: something was received since the last frame was put. The receiving half sets it.
     """
 
-    def __init__(
-        self,
-        transport: asyncio.Transport,
-        failed: Callable[[OSError], None],
-        now_ms: Callable[[], float],
-    ) -> None:
+    def __init__(self, transport: asyncio.Transport, failed: Callable[[OSError], None]) -> None:
+        self.is_awaited = True
         self._transport = transport
         self._failed = failed
         self._loop = asyncio.get_running_loop()
@@ -43,8 +39,6 @@ class Outbox:
         self._bytes = 0
         self._is_blocked = False  # the transport has something left: the socket is full
         self._is_corked = False  # what was put leaves at the end of this turn
-        self._now_ms = now_ms
-        self._left_ms = -PAUSE_MS  # when something was sent last
         self._is_closed = False
         # told as soon as anything is left; asyncio's TLS means "at least", its sockets "more than"
         transport.set_write_buffer_limits(high=0 if self._is_plain else 1, low=0)
@@ -66,14 +60,12 @@ class Outbox:
         if self._is_corked:
             if len(self._parts) >= FULL_PARTS:
                 self.flush()
-            return
-        now_ms = self._now_ms()
-        if now_ms - self._left_ms >= PAUSE_MS:
-            self._left_ms = now_ms
+        elif self.is_awaited:
             self.flush()
         else:
             self._is_corked = True
             self._loop.call_soon(self._uncork)
+        self.is_awaited = False
 
     def block(self) -> None:
         """The transport has more than the socket takes."""
@@ -100,7 +92,6 @@ class Outbox:
 
     def _uncork(self) -> None:
         self._is_corked = False
-        self._left_ms = self._now_ms()
         self.flush()
 
     def _write(self) -> None:

@@ -13,7 +13,6 @@ from woodpecker.codec.messages import Ping
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_outbox import Outbox
-from woodpecker.runtime.runtime import SystemRuntime
 
 _PING = encode(Ping())
 
@@ -117,7 +116,7 @@ class Stream(asyncio.BufferedProtocol):
         """The connection is there."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's has another base
         _tune(transport.get_extra_info("socket"))
-        self._outbox = Outbox(self._transport, self._cannot_send, SystemRuntime().monotonic_ms)
+        self._outbox = Outbox(self._transport, self._cannot_send)
         self._set_timer()
         if self._why:  # given up before it was there
             self._transport.abort()
@@ -131,6 +130,8 @@ class Stream(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Something was received."""
         self._has_heard = True
+        if self._outbox is not None:
+            self._outbox.is_awaited = True
         try:
             for frame in self.parser.received(nbytes):
                 self._owner.took(frame)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from woodpecker.rpc.tcp_outbox import FULL_PARTS, PAUSE_MS, Outbox
+from woodpecker.rpc.tcp_outbox import FULL_PARTS, Outbox
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -23,11 +23,10 @@ class Plain:
 
 
 @on_virtual_time
-async def test_frames_leave_at_once_after_a_pause_then_many_then_at_the_end_of_the_turn():
+async def test_frames_leave_at_once_when_awaited_then_many_then_at_the_end_of_the_turn():
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        loop = asyncio.get_running_loop()
-        outbox = Outbox(Plain(ours), lambda _: None, lambda: loop.time() * 1000)
+        outbox = Outbox(Plain(ours), lambda _: None)
 
         def came():
             try:
@@ -48,8 +47,13 @@ async def test_frames_leave_at_once_after_a_pause_then_many_then_at_the_end_of_t
         assert came() == b"d"
         outbox.put(b"e")
         assert came() == b"", "others may follow"
-        await asyncio.sleep(2 * PAUSE_MS / 1000)
+        await asyncio.sleep(1)
         assert came() == b"e"
+        outbox.put(b"slow")
+        assert came() == b"", "a slow sender's frames go together too"
+        await asyncio.sleep(0)
+        assert came() == b"slow"
+        outbox.is_awaited = True
         outbox.put(b"f")
         assert came() == b"f"
         assert outbox.unsent_bytes == 0
