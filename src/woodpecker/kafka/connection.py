@@ -1,7 +1,8 @@
 """One client's connection: frames from bytes, answers in the order of their requests, bounded memory.
 
 Requests begin one after the other, in their order. An answer that only waits for the disk is ``Later``, so a
-producer may have many under way. All answers that are ready in a turn of the loop leave in one write.
+producer may have many under way. All answers that are ready in a turn of the loop leave in one write; a lone
+one leaves at once.
 """
 
 from __future__ import annotations
@@ -197,7 +198,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 while not self._requests:
                     self._more.clear()
                     await self._more.wait()
-                await self._writable.wait()
+                if not self._writable.is_set():
+                    await self._writable.wait()
                 request, size = self._requests.popleft()
                 self.session.client, self.session.version = request.client, request.version
                 slot = _Slot(size)
@@ -231,7 +233,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if isinstance(body, Last):
             body, self._is_last = body.answer, True
         slot.parts = [] if isinstance(body, Silence) else write_response(request, body)
-        if not self._is_flushing:
+        if self._is_flushing:
+            return
+        if len(self._slots) == 1 and not self._requests:  # no other answer could go with it
+            self._flush()
+        else:
             self._is_flushing = True
             asyncio.get_running_loop().call_soon(self._flush)
 
