@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from woodpecker.codec import keys, records
 from woodpecker.core.backoff import delay_ms
@@ -35,6 +36,9 @@ from woodpecker.runtime.runtime import Runtime
 CHANGE_TIMEOUT_MS = 30_000
 
 MakeCommand = Callable[[Manifest | None], Command]
+
+# Writer, readers and background jobs of a log mostly read a manifest that has not changed.
+_decoded = lru_cache(maxsize=32)(records.decode_manifest)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +65,7 @@ class Catalog:
         record = await self.store.get(keys.manifest(name))
         if record is None:
             return Versioned(manifest=None, version=None)
-        manifest = records.decode_manifest(record.value, where=f"{self.store.url}#{record.key}")
+        manifest = _decoded(record.value, where=f"{self.store.url}#{record.key}")
         return Versioned(manifest=manifest, version=record.version)
 
     async def read(self, name: str, *, log_id: str | None = None) -> Manifest:

@@ -40,6 +40,14 @@ def alter(text: str) -> AlterLog:
     return AlterLog(log_id=ID, options=Options(), attributes={"text": text}, storage=None)
 
 
+async def test_a_manifest_is_decoded_once_until_it_changes() -> None:
+    store, catalog = await make()
+    first = await catalog.read("a")
+    assert await catalog.read("a") is first
+    await Catalog(store, SystemRuntime()).change("a", alter("by another client"))
+    assert (await catalog.read("a")).attributes == {"text": "by another client"}
+
+
 async def test_a_change_that_was_never_accepted_is_unavailable_not_unknown() -> None:
     store, catalog = await make()
 
