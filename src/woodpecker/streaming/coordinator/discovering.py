@@ -48,6 +48,7 @@ class Publisher:
         self._whole: MapChange | None = None
         self._followers: dict[int, _Follower] = {}
         self._joined = 0
+        self._has_ended = False
         self.map: AssignmentMap = EMPTY_MAP
 
     @property
@@ -86,7 +87,8 @@ class Publisher:
             follower.wake.set()
 
     def end(self) -> None:
-        """End all streams."""
+        """End all streams, also those whose hello has not come yet."""
+        self._has_ended = True
         for follower in self._followers.values():
             follower.end()
 
@@ -96,6 +98,8 @@ class Publisher:
         if not isinstance(hello, DiscoverHello):
             return
         follower = _Follower(self, stream)
+        if self._has_ended:
+            follower.end()
         reading = self._runtime.spawn(
             follower.read(self._on_report), f"reports of {hello.client or 'a client'}"
         )
