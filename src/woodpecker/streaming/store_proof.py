@@ -17,6 +17,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.proofs import is_same_store, is_written
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
@@ -98,14 +99,16 @@ class ProvenDialer:
         if address == self._here or address in self._proven:
             return
         if self._has_ended:
-            text = f"{address} is not asked any more: this process ends"
-            raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+            raise _ended(address)
         task = self._asking.get(address)
         if task is None:
             task = self._runtime.spawn(self._ask(endpoint), f"which store has {address}")
             self._asking[address] = task
             task.add_done_callback(lambda _: self._asking.pop(address))
-        refused = await asyncio.shield(task)
+        try:
+            refused = await result_of(task)
+        except Stopped:
+            raise _ended(address) from None
         if refused is not None:
             raise refused
 
@@ -222,3 +225,8 @@ class _Stream(Generic[Out, In]):
         if not self._is_checked:
             await self._check()
             self._is_checked = True
+
+
+def _ended(address: str) -> Refused:
+    text = f"{address} is not asked any more: this process ends"
+    return Refused(Refusal(kind=Class.UNAVAILABLE, message=text))

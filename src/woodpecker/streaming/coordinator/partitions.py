@@ -13,6 +13,7 @@ from functools import partial
 
 from woodpecker.core.ids import check_name
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
@@ -72,12 +73,9 @@ class Partitions:
             task = self._runtime.spawn(work, f"partitions of {topic.name}")
             task.add_done_callback(partial(self._done, key))
             self._making[key] = task
-        making = self._making[key]
         try:
-            await asyncio.shield(making)
-        except asyncio.CancelledError:
-            if not making.cancelled():
-                raise  # whoever waits was cancelled; the work goes on
+            await result_of(self._making[key])
+        except Stopped:
             text = f"another coordinator makes the partitions of {topic.name!r} now: ask again"
             raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
 

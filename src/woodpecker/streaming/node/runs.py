@@ -17,6 +17,7 @@ from woodpecker import Log
 from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.streaming.node.pieces import Piece, pieces_of
 from woodpecker.streaming.node.tail import TailBudget
 
@@ -88,7 +89,7 @@ class Runs:
         Cancellation: the fetch goes on for others.
         """
         if self._is_closed:
-            raise Unavailable(f"log {self._log.name!r} is not read here any more")
+            raise self._closed()
         assert seq < visible
         kept = self._find(seq)
         if kept is not None:
@@ -98,7 +99,13 @@ class Runs:
             task = self._runtime.spawn(self._fetch(seq, visible), f"fetch {self._log.name} {seq}")
             self._fetching[seq] = task
             task.add_done_callback(lambda done: self._fetched(seq, done))
-        return await asyncio.shield(task)
+        try:
+            return await result_of(task)
+        except Stopped:
+            raise self._closed() from None
+
+    def _closed(self) -> Unavailable:
+        return Unavailable(f"log {self._log.name!r} is not read here any more")
 
     def use(self, vcid: int, run: Run) -> None:
         """A consumer of that channel has got all it wants of a run."""
