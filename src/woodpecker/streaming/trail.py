@@ -47,14 +47,18 @@ class Trail:
         self._seldom = Seldom(runtime)
         self._task: asyncio.Task[None] | None = None
         self._writer: LogWriter | None = None
+        self._is_closed = False
 
     def add(self, event: Event) -> None:
-        """It will be written."""
+        """It will be written; after ``close``, to the log of the process."""
         if event.refused:
             count = self._seldom.add(event.host or event.who, event)
             if not count:
                 return
             event = replace(event, count=count)
+        if self._is_closed:
+            _log.warning("too late for the audit trail: %r", event)
+            return
         if len(self._waiting) >= MOST:
             self._lost += 1
             return
@@ -68,6 +72,8 @@ class Trail:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_S):
                     await asyncio.shield(self._task)
+        self._is_closed = True
+        if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         if self._writer is not None:
