@@ -14,7 +14,7 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.core.access import Grant, Right, patterns_seen
 from woodpecker.streaming.core.quotas import channels_problem, limited
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import CALLER, Caller, Guard
+from woodpecker.streaming.guard import CALLER, Caller, Guard, unread
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 
@@ -52,7 +52,9 @@ ACTS: dict[type[Request[Any]], str] = {
 
 
 async def ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
-    """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND; what ``ask`` raises."""
+    """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND, UNAVAILABLE; what ``ask`` raises."""
+    if guard.rules is None and not caller.who.is_member:
+        raise Refused(unread())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
     if isinstance(request, requests.CreateChannel):
@@ -142,7 +144,7 @@ async def _list(
     guard: Guard, caller: Caller, request: requests.ListChannels, ask: Ask
 ) -> requests.Channels:
     """Page by page through the names that he may know of: others are not even read."""
-    assert guard.rules is not None  # or he was not let in
+    assert guard.rules is not None  # or he was refused
     found: list[requests.Channel] = []
     for names in patterns_seen(guard.rules, caller.who):
         begin = names.removesuffix("*")

@@ -142,7 +142,7 @@ class Guard:
         if who.is_member:
             return None
         if self.rules is None:
-            return _unread()
+            return unread()
         verdict = may(self.rules, who, right, name)
         if verdict is Verdict.YES:
             return None
@@ -168,7 +168,7 @@ class Guard:
         """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""
         who = caller.who
         if self.rules is None:
-            return None if who.is_member else _unread()
+            return None if who.is_member else unread()
         if len(self._groups) > _KNOWN_GROUPS:
             self._groups.clear()
         key = str(who), group
@@ -222,7 +222,7 @@ class Guard:
         if found is not None:
             return found
         if self.rules is None:
-            raise Refused(_unread())
+            raise Refused(unread())
         if self.is_open:
             return Caller()
         text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
@@ -366,6 +366,7 @@ def _denied(name: str) -> Refused:
     return Refused(Refusal(kind=Class.DENIED, message=_wrong_key(name)))
 
 
-def _unread() -> Refusal:
+def unread() -> Refusal:
+    """For everybody but members, until the rules were read."""
     text = "this process has not read yet who may do what; nothing was done"
     return Refusal(kind=Class.UNAVAILABLE, message=text)

@@ -93,3 +93,12 @@ async def test_a_list_has_what_one_may_know_of() -> None:
     assert await names(guard_with("a.x", "b.x")) == ["a.x", "a.x:1", "b.x", "b.x:1"]
     assert await names(guard_with("a.x", "a.*"), limit=1) == ["a.x"]
     assert await names(guard_with()) == []
+
+
+@pytest.mark.parametrize("request_", [requests.ListChannels(), requests.Locate(names=("a.x",))])
+@on_virtual_time
+async def test_a_user_is_asked_to_wait_until_the_rules_were_read(request_):
+    runtime = VirtualRuntime()
+    with pytest.raises(Refused) as refused:
+        await ask(Guard(Keyring(runtime=runtime), runtime), request_)
+    assert refused.value.refusal.kind is Class.UNAVAILABLE
