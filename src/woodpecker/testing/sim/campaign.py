@@ -15,7 +15,7 @@ from functools import partial
 
 from woodpecker.testing.internal.stream_sim.plan import STRIKES as STREAM_STRIKES
 from woodpecker.testing.sim.mutants import planted
-from woodpecker.testing.sim.plan import STREAM
+from woodpecker.testing.sim.plan import NODE_STRIKES, STREAM
 from woodpecker.testing.sim.run import Result, run_seed
 from woodpecker.testing.sim.weather import Fault
 
@@ -105,6 +105,8 @@ class Campaign:
         actions: Sequence[str] = ACTIONS
         if self.kind == STREAM:
             faults, actions = STREAM_STRIKES, STREAM_ACTIONS
+        elif self.kind == "object":
+            faults = [fault for fault in faults if fault not in NODE_STRIKES]
         missing = [fault for fault in faults if not self.injected[fault]]
         return [*missing, *(action for action in actions if not self.coverage[action])]
 

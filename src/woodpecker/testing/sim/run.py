@@ -76,7 +76,7 @@ def run_seed(
             world.fail("I7", str(hang))
         except MemoryError:
             world.fail("I7", "out of memory")
-        except Exception:  # noqa: BLE001  a bug of drivers or of the simulator: the seed has failed
+        except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
             world.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
             world.fail("errors", _complaint(complaint))

@@ -73,12 +73,19 @@ class GuestUser:
                 await self._grant(may_read=may_read)
                 await self._until(client, may_read=may_read)
 
+    @property
+    def _is_replaced(self) -> bool:
+        """Another process has taken his place while he slept: that one has the last word on their rights."""
+        return self._town.newest[self._slot] != self._machine.name
+
     async def _change(self, _: StreamingClient) -> None:
         await self._grant(may_read=self._machine.rng.random() < 0.5)
         self._town.coverage["guest: rights changed"] += 1
 
     async def _grant(self, *, may_read: bool) -> None:
         def decide(before: Rules) -> Rules:
+            if self._is_replaced:
+                return before
             if may_read:
                 return users.granted(before, self._slot, [READ])
             has = READ in before.users[self._slot].grants
@@ -128,7 +135,7 @@ class GuestUser:
 
     async def _until(self, client: StreamingClient, *, may_read: bool) -> None:
         end_s = self._town.loop.time() + SETTLE_S
-        while await self._reads(client) is not may_read:
+        while not self._is_replaced and await self._reads(client) is not may_read:
             if self._town.loop.time() > end_s:
                 text = "cannot read although he may" if may_read else "reads although he may not"
                 self._town.fail("S19", f"{self._slot} {text}")

@@ -52,7 +52,7 @@ def run_stream_seed(seed: int, *, write: Callable[[str], object] | None = None) 
             loop.run_until_complete(show.run())
         except Hang as hang:
             town.fail("S14", str(hang))
-        except Exception:  # noqa: BLE001  a bug of drivers or of the simulator: the seed has failed
+        except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
             town.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
             town.fail("errors", _complaint(complaint))
