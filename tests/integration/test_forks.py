@@ -29,6 +29,7 @@ PREFORK = """
         with streaming.create_channel(name, exist_ok=True).producer() as producer:
             producer.send(name.encode())
 
+    gc.disable()  # so that the workers inherit the garbage of the first clients
     connect()
     work("first")
     client.close()
@@ -67,6 +68,31 @@ POOL = """
     with multiprocessing.get_context("fork").Pool(2) as pool:
         assert pool.map(reach, range(4)) == [0, 1, 2, 3]
 """
+# To free a call of gRPC is to wake its threads. In a child that aborts only some of the time, so this looks at the cause.
+GARBAGE = """
+    import gc, os, sys
+    from woodpecker.runtime.forks import import_grpc, use_threads_of
+
+    class Cycle:
+        def __init__(self, name):
+            self.name, self.itself = name, self
+
+        def __del__(self):
+            if os.getpid() != parent:
+                print(self.name, flush=True)
+
+    parent = os.getpid()
+    gc.disable()
+    for library in sys.argv[1:]:
+        import_grpc()
+        use_threads_of(library)
+    Cycle("inherited")
+    if not (pid := os.fork()):
+        Cycle("own")
+        gc.collect()
+        sys.exit()
+    assert os.waitpid(pid, 0)[1] == 0
+"""
 
 
 def run(program: str, *args: str) -> str:
@@ -89,3 +115,12 @@ async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
 
 def test_a_pool_of_processes():
     run(POOL)
+
+
+@pytest.mark.parametrize("library", ["grpc", "obstore"])
+def test_a_child_does_not_free_what_a_library_with_threads_may_have_left(library):
+    assert run(GARBAGE, library).split() == ["own"]
+
+
+def test_without_such_a_library_a_child_collects_garbage_as_ever():
+    assert sorted(run(GARBAGE).split()) == ["inherited", "own"]

@@ -9,6 +9,7 @@ one, every call of it would wait for ever, also in a client of the child's own: 
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import threading
@@ -92,6 +93,9 @@ def _in_child() -> None:
     global _loading  # noqa: PLW0603  another thread of the parent may have held it
     _loading = threading.Lock()
     _left_behind.update(_used)
+    if _used:
+        # To free a call of the parent would wake threads that are not here, and gRPC then aborts.
+        gc.freeze()
     for handle in list(_handles):
         handle.on_fork()
     _handles.clear()
