@@ -21,6 +21,7 @@ from woodpecker.core.register import (
     fold,
 )
 from woodpecker.errors import Conflict, InvalidRequest
+from woodpecker.runtime.shared import share_of
 
 MAX_PRODUCER_ID_BYTES = 200
 
@@ -54,12 +55,14 @@ class Sessions:
                 raise Conflict(reason, actual=None if known is None else known.last_sequence + 1)
             case Repeat(result=result):
                 first = self._pending.get((mark.producer, mark.sequence))
-                return first or range(result.seq, result.seq + result.count)
+                return share_of(first) if first else range(result.seq, result.seq + result.count)
             case Fresh():
                 return None
 
-    def accept(self, mark: BatchMark, seq: int, future: asyncio.Future[Result]) -> None:
-        """The batch got its seqs, from ``seq`` on; ``future`` is its result, which nobody may cancel."""
+    def accept(
+        self, mark: BatchMark, seq: int, future: asyncio.Future[Result]
+    ) -> asyncio.Future[Result]:
+        """The batch got its seqs, from ``seq`` on; ``future`` is its result. Returns: the caller's future."""
         known = self._admitted.pop(mark.producer)  # to be put back as the last one used
         result = BatchResult(sequence=mark.sequence, seq=seq, count=mark.count)
         self._admitted[mark.producer] = replace(
@@ -68,6 +71,7 @@ class Sessions:
             results=(*known.results, result)[-KEPT_RESULTS:],
         )
         self._pending[mark.producer, mark.sequence] = future
+        return share_of(future)  # who gives up waiting must not take it from a repeat
 
     def acknowledged(self, marks: Iterable[BatchMark], facts: BlockFacts) -> None:
         """A block is durable and its futures are resolved: its batches are final."""

@@ -239,7 +239,7 @@ class LogWriter:
         if mark is not None and is_produced:
             first = self._sessions.repeat_of(mark)
             if isinstance(first, asyncio.Future):
-                return asyncio.shield(first)
+                return first
             if first is not None:
                 future.set_result(first)
                 return future
@@ -260,8 +260,7 @@ class LogWriter:
         self._pump.kick()
         if mark is None or not is_produced:
             return future
-        self._sessions.accept(mark, base, future)
-        return asyncio.shield(future)  # who gives up waiting must not take it from a repeat
+        return self._sessions.accept(mark, base, future)
 
     def _mark(
         self,

@@ -1,4 +1,4 @@
-"""Waiting for a task that several callers share."""
+"""Waiting for a task or a future that several callers share."""
 
 from __future__ import annotations
 
@@ -18,3 +18,26 @@ async def result_of(task: asyncio.Task[T]) -> T:
     if task.cancelled():
         raise Stopped
     return task.result()
+
+
+def share_of(future: asyncio.Future[T]) -> asyncio.Future[T]:
+    """A future with the same outcome, which one caller may cancel.
+
+    Since Python 3.14 ``asyncio.shield`` logs an error that comes after its caller gave up.
+    """
+    own: asyncio.Future[T] = future.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        if future.cancelled():
+            own.cancel()
+            return
+        error = future.exception()  # also if nobody waits: asyncio logs what nobody looked at
+        if own.done():
+            return
+        if error is None:
+            own.set_result(future.result())
+        else:
+            own.set_exception(error)
+
+    future.add_done_callback(pass_on)
+    return own

@@ -156,6 +156,25 @@ async def test_a_batch_refused_for_want_of_room_may_be_sent_again():
 
 
 @on_virtual_time
+async def test_the_failure_of_a_batch_nobody_waits_for_is_not_logged():
+    complaints = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(context))
+    async with a_world(append_timeout_ms=1_000) as world:
+        async with await world.writer() as writer:
+            await writer.grant_producer("p")
+        writer = await world.writer()
+        world.site().on_metadata.is_away = True  # no segment can be opened
+        batch = {"producer": "p", "producer_epoch": 0, "sequence": 0}
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(writer.append_many([b"a"], **batch), 0.1)
+        with pytest.raises(NotWritten):
+            await writer.append_many([b"a"], **batch)
+        world.calm()
+        await writer.close()
+    assert not complaints
+
+
+@on_virtual_time
 async def test_a_batch_or_grant_refused_in_the_queue_is_forgotten():
     async with a_world(append_timeout_ms=1_000) as world:
         async with await world.writer(producer="p") as writer:
