@@ -7,8 +7,10 @@ import pytest
 from woodpecker.testing.sim.mutants import planted
 from woodpecker.testing.sim.run import run_seed
 
+LATE_LIFE = 50_421  # a user that was struck is replaced after the faults have ended
 
-@pytest.mark.parametrize("seed", range(10))
+
+@pytest.mark.parametrize("seed", [*range(10), LATE_LIFE])
 def test_a_seed_of_a_streaming_service_is_sound(seed: int) -> None:
     result = run_seed(seed, kind="stream")
     assert result.is_good, result.violations

@@ -79,6 +79,7 @@ class Show:
         self._rng = random.Random(f"{town.seed} stream show")
         self._replacing = True
         self._held: list[tuple[str, str]] = []
+        self._to_replace: list[Machine] = []
         self._channels: dict[str, str] = {}  # slot of a user -> channel
         self._nemesis = Nemesis(
             town,
@@ -159,9 +160,11 @@ class Show:
         return self._rng.choice(JUMP_US[:3] if is_far else (1_000, -200_000, -30_000_000))
 
     def _replace(self, machine: Machine) -> None:
+        self._to_replace.append(machine)
         self._town.loop.at_ms(self._rng.expovariate(1) * 1000, self._next_life, machine)
 
     def _next_life(self, machine: Machine) -> None:
+        self._to_replace.remove(machine)
         slot = machine.name.partition(".")[0]
         for book in self._town.books.values():
             for view in book.views:
@@ -252,6 +255,9 @@ class Show:
     async def _rest(self, *letters: str) -> bool:
         """Those users come to their end by themselves."""
         town = self._town
+        # A life that began later would not be told to end, and would write while the judge reads.
+        while any(m.name[0] in letters for m in self._to_replace):  # noqa: ASYNC110  virtual time is free
+            await asyncio.sleep(0.1)
         machines = [m for m in town.machines.values() if m.name[0] in letters]
         for machine in machines:
             machine.should_end.set()
