@@ -53,3 +53,19 @@ async def test_a_connection_that_has_ended_is_not_broken_once_more():
     far.close()
     assert not complaints
     assert len(owner.ends) == 1
+
+
+async def test_the_first_frame_after_something_came_leaves_at_once():
+    near, far = socket.socketpair()
+    scratch = memoryview(bytearray(1 << 16))
+    stream = Stream(Owner(), WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
+    await asyncio.get_running_loop().create_connection(lambda: stream, sock=near)
+    with far:
+        stream.send(b"first")
+        stream.get_buffer(-1)[0] = 0
+        stream.buffer_updated(1)
+        stream.send(b"answer")
+        stream.send(b"with others")
+        assert far.recv(100, socket.MSG_DONTWAIT) == b"firstanswer"
+        stream.abort("the test is over")
+        await asyncio.sleep(0)
