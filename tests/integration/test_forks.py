@@ -68,28 +68,33 @@ POOL = """
     with multiprocessing.get_context("fork").Pool(2) as pool:
         assert pool.map(reach, range(4)) == [0, 1, 2, 3]
 """
-# To free a call of gRPC is to wake its threads. In a child that aborts only some of the time, so this looks at the cause.
-GARBAGE = """
-    import gc, os, sys
-    from woodpecker.runtime.forks import import_grpc, use_threads_of
+# To free a call of gRPC is to wake its threads. That aborts a child only some of the time, so this looks at the cause.
+INHERITED = """
+    import gc, os, sys, weakref
+    import woodpecker as wp
 
-    class Cycle:
-        def __init__(self, name):
-            self.name, self.itself = name, self
+    store, metadata, service = sys.argv[1:]
 
-        def __del__(self):
-            if os.getpid() != parent:
-                print(self.name, flush=True)
+    class Own:
+        def __del__(self, write=os.write):
+            write(1, b"finalized")
 
-    parent = os.getpid()
+    def calls():
+        found = [one for one in gc.get_objects() if isinstance(one, sys.modules["grpc"].aio.Call)]
+        return [weakref.ref(one) for one in found]
+
     gc.disable()
-    for library in sys.argv[1:]:
-        import_grpc()
-        use_threads_of(library)
-    Cycle("inherited")
+    with wp.blocking.connect(store, metadata=metadata) as client:
+        client.list_logs()
+    with wp.blocking.streaming.connect(service) as streaming:
+        with streaming.create_channel("inherited").producer() as producer:
+            producer.send(b"one")
+    before = calls()
     if not (pid := os.fork()):
-        Cycle("own")
+        del client, streaming, producer
         gc.collect()
+        assert before and all(call() is not None for call in before)
+        own = Own()  # as a file that the child leaves open
         sys.exit()
     assert os.waitpid(pid, 0)[1] == 0
 """
@@ -109,18 +114,11 @@ def run(program: str, *args: str) -> str:
 async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
     async with dev_cluster(tmp_path, "--streaming", "1", "--etcd", "--s3") as cluster:
         node = cluster.nodes[0]
-        found = run(PREFORK, node.flag("store"), node.flag("metadata"), cluster.streaming[0])
+        places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
+        found = run(PREFORK, *places)
+        assert run(INHERITED, *places) == "finalized"
     assert found.strip() == str(["after", "first", "meanwhile", "parent", "worker-0", "worker-1"])
 
 
 def test_a_pool_of_processes():
     run(POOL)
-
-
-@pytest.mark.parametrize("library", ["grpc", "obstore"])
-def test_a_child_does_not_free_what_a_library_with_threads_may_have_left(library):
-    assert run(GARBAGE, library).split() == ["own"]
-
-
-def test_without_such_a_library_a_child_collects_garbage_as_ever():
-    assert sorted(run(GARBAGE).split()) == ["inherited", "own"]

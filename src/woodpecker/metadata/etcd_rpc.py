@@ -18,7 +18,7 @@ import grpc.aio
 from woodpecker.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from woodpecker.metadata import etcd_pb2 as pb
 from woodpecker.metadata.etcd_errors import is_stale_token, map_error
-from woodpecker.runtime.forks import use_threads_of
+from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 
 CONNECT_POLL_MS = 5
@@ -272,7 +272,9 @@ class EtcdConnection:
             unary: Any = channel.unary_unary(
                 method.path, request_serializer=_encode, response_deserializer=method.decode
             )
-            only: Reply = await unary(request, metadata=metadata, timeout=timeout_s)
+            only: Reply = await keep_after_fork(
+                unary(request, metadata=metadata, timeout=timeout_s)
+            )
             return only
         call = self._open_stream(channel, method, [request], metadata, timeout_s)
         try:
@@ -294,7 +296,7 @@ class EtcdConnection:
         streaming: Any = channel.stream_stream(
             method.path, request_serializer=_encode, response_deserializer=method.decode
         )
-        return streaming(requests, metadata=metadata, timeout=timeout_s)
+        return keep_after_fork(streaming(requests, metadata=metadata, timeout=timeout_s))
 
     async def _metadata(self, channel: grpc.aio.Channel) -> Sequence[tuple[str, str]]:
         require_leader = ("hasleader", "true")  # a cut-off member then refuses at once

@@ -1,6 +1,6 @@
 """Handles do not survive ``fork``: sockets, locks and tokens would be used twice.
 
-Every handle registers here; in a forked child each is told so once, and its next call answers Closed.
+A handle that registers here is told so once in a forked child, and its next call answers Closed.
 This costs nothing per call, unlike asking for the pid each time.
 
 Some libraries keep threads for the whole process, which do not come along. In a child of a process that has used
@@ -9,19 +9,20 @@ one, every call of it would wait for ever, also in a client of the child's own: 
 
 from __future__ import annotations
 
-import gc
+import ctypes
 import os
 import sys
 import threading
 import weakref
 from importlib import import_module
 from types import ModuleType
-from typing import Literal, Protocol
+from typing import Literal, Protocol, TypeVar
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.anew import load_anew
 
 Library = Literal["obstore", "grpc"]
+Call = TypeVar("Call")
 
 
 class Handle(Protocol):
@@ -39,11 +40,18 @@ _used: set[Library] = set()
 _left_behind: set[Library] = set()  # their threads are in the process that forked this one
 _loading = threading.Lock()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
+_calls: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 def refuse_after_fork(handle: Handle) -> None:
     """Have ``handle.on_fork()`` called in any child process forked from this one."""
     _handles.add(handle)
+
+
+def keep_after_fork(call: Call) -> Call:
+    """A forked child never frees this call of gRPC: that would wake threads which are not there, and gRPC aborts."""
+    _calls.add(call)
+    return call
 
 
 def use_threads_of(library: Library) -> None:
@@ -93,9 +101,10 @@ def _in_child() -> None:
     global _loading  # noqa: PLW0603  another thread of the parent may have held it
     _loading = threading.Lock()
     _left_behind.update(_used)
-    if _used:
-        # To free a call of the parent would wake threads that are not here, and gRPC then aborts.
-        gc.freeze()
+    if _calls:
+        # Python frees at its end what a variable holds. gc.freeze() would keep the program's own files open too.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(tuple(_calls)))
+        _calls.clear()
     for handle in list(_handles):
         handle.on_fork()
     _handles.clear()

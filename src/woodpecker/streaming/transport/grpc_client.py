@@ -17,7 +17,7 @@ from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest
 from woodpecker.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
-from woodpecker.runtime.forks import use_threads_of
+from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
@@ -192,11 +192,12 @@ class GrpcEndpoint:
         try:
             await self._connect(channel, what, timeout_ms)
             left_ms = timeout_ms - (self._dialer.runtime.monotonic_ms() - start_ms)
-            reply = await unary(
+            call = unary(
                 method.encode_request(request),
                 metadata=identity.headers(self.address, method.path),
                 timeout=max(left_ms, 1) / 1000,
             )
+            reply = await keep_after_fork(call)
         except grpc.aio.AioRpcError as error:
             if identity.is_to_try_again(self.address, error):
                 return await self.call(request, timeout_ms=timeout_ms)
@@ -241,7 +242,7 @@ async def _why_not(channel: grpc.aio.Channel) -> str:
     """Why a channel does not stand, which gRPC tells only who calls; "": it should stand by now."""
     probe: Any = channel.unary_unary(NO_METHOD)
     try:
-        await probe(b"", timeout=PROBE_TIMEOUT_S)
+        await keep_after_fork(probe(b"", timeout=PROBE_TIMEOUT_S))
     except grpc.aio.AioRpcError as error:
         if error.code() not in ANSWERS:
             return cause_of(error)
@@ -270,7 +271,7 @@ class GrpcStream:
             return
         open_stream: Any = channel.stream_stream(method.path)
         headers = self._identity.headers(address, method.path)
-        self._call = open_stream(metadata=(*headers, (grpc_route.HEADER, "1")))
+        self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
         route = self._route = grpc_route.Route(self._call, dialer.settings, is_client=True)
         self._call.add_done_callback(lambda _: route.cut())
         dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
