@@ -98,6 +98,27 @@ INHERITED = """
         sys.exit()
     assert os.waitpid(pid, 0)[1] == 0
 """
+LEAVING = """
+    import os, sys, warnings
+    import woodpecker as wp
+
+    warnings.simplefilter("error", RuntimeWarning)
+    sys.unraisablehook = sys.excepthook = lambda *told: print(told, flush=True)
+    with (
+        wp.blocking.connect(sys.argv[1]) as client,
+        client.create_log("a").open_writer() as writer,
+        wp.blocking.streaming.Standalone(client) as service,
+        service.connect() as streaming,
+        (channel := streaming.create_channel("a")).producer() as producer,
+        channel.subscribe("a"),
+    ):
+        for _ in range(2_000):
+            writer.submit(b"on its way")
+            producer.submit(b"on its way")
+        if not (pid := os.fork()):
+            sys.exit()
+        assert os.waitpid(pid, 0)[1] == 0
+"""
 
 
 def run(program: str, *args: str) -> str:
@@ -122,3 +143,7 @@ async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
 
 def test_a_pool_of_processes():
     run(POOL)
+
+
+def test_a_child_leaves_the_blocks_of_its_parent_in_silence(tmp_path):
+    assert run(LEAVING, str(tmp_path)) == ""

@@ -383,4 +383,4 @@ class LogWriter(Handle):
 
     def close(self) -> None:
         """Drain, close the segment, let go. Idempotent."""
-        self._portal.call(self._inner.close())
+        self._portal.let_go(self._inner.close)

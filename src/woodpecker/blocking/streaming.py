@@ -118,7 +118,7 @@ class Standalone(Handle):
 
     def close(self) -> None:
         """Stop the service. Called by ``with``."""
-        self._portal.call(self._leave())
+        self._portal.let_go(self._leave)
 
     async def _leave(self) -> None:
         if not self._has_left:
@@ -364,7 +364,7 @@ class Producer(Shown, Handle):
 
     def close(self) -> None:
         """Wait for all that was put in, and let go. Idempotent."""
-        self._portal.call(self._inner.close())
+        self._portal.let_go(self._inner.close)
 
 
 class Transaction(Shown):
@@ -448,4 +448,4 @@ class Subscription(Shown, Handle, Iterator[Message]):
 
     def close(self) -> None:
         """Store what was acknowledged, and let go. Idempotent."""
-        self._portal.call(self._inner.close())
+        self._portal.let_go(self._inner.close)

@@ -481,7 +481,6 @@ class LogWriter:
         """In a forked child: this writer belongs to the parent, segment and tasks too."""
         self._foreign = Closed("this writer belongs to the process that opened it: open one here")
         self._pump.error = self._pump.shut = self._foreign
-        self._pump.env.senders.discard(self._pump)
 
     def _check_process(self) -> None:
         if self._foreign is not None:

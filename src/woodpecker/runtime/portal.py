@@ -29,6 +29,7 @@ class Portal:
         self._thread.start()
         self._leaving: list[Callable[[], Coroutine[Any, Any, object]]] = []
         self._close = weakref.finalize(self, _stop_loop, self._loop, self._thread, self._leaving)
+        self._is_inherited = False
         refuse_after_fork(self)
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
@@ -44,6 +45,11 @@ class Portal:
         except BaseException:
             future.cancel()  # no effect if it is the call's own failure
             raise
+
+    def let_go(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """``call`` for the closing of a handle. A forked child leaves it to its parent."""
+        if not self._is_inherited:
+            self.call(close())
 
     def post(self, work: Callable[[], object]) -> None:
         """Run ``work`` in the loop some time. Raises: Closed."""
@@ -64,6 +70,7 @@ class Portal:
 
     def on_fork(self) -> None:
         """The thread lives in the parent only."""
+        self._is_inherited = True
         self._close.detach()
 
     def _refusal(self) -> WoodpeckerError:

@@ -11,6 +11,7 @@ import weakref
 from contextlib import suppress
 from typing import Protocol
 
+from woodpecker.runtime.forks import refuse_after_fork
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 
 LEAVE_S = 10.0
@@ -41,6 +42,7 @@ class Senders:
     def __init__(self, runtime: Runtime) -> None:
         self._open: dict[int, Sender] = {}
         self._is_real = isinstance(runtime, SystemRuntime)  # simulated programs end all the time
+        refuse_after_fork(self)
 
     def add(self, sender: Sender) -> None:
         """It may be given something from now on."""
@@ -53,6 +55,11 @@ class Senders:
         self._open.pop(id(sender), None)
         if not self._open:
             _in_use.discard(self)
+
+    def on_fork(self) -> None:
+        """What is on its way is the parent's to write, and to tell of."""
+        self._open = {}
+        _in_use.discard(self)
 
     async def see_off(self) -> None:
         """Before the client closes: wait for what is on its way, and tell what is left."""
