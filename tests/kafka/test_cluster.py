@@ -134,6 +134,11 @@ async def more(sending, count=300):
             await asyncio.sleep(0.05)
 
 
+async def brokers_of(admin):
+    found = await asyncio.to_thread(admin.list_topics, timeout=TIMEOUT_S)
+    return sorted(f"{one.host}:{one.port}" for one in found.brokers.values())
+
+
 async def start_for_kafka(cluster):
     """Where its members serve Kafka's clients."""
     addresses = []
@@ -153,8 +158,10 @@ async def test_leaders_move_and_clients_follow(tmp_path):
         admin = AdminClient({"bootstrap.servers": everywhere})
         made = admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"]
         await asyncio.to_thread(made.result, TIMEOUT_S)
-        brokers = (await asyncio.to_thread(admin.list_topics, timeout=TIMEOUT_S)).brokers.values()
-        assert sorted(f"{one.host}:{one.port}" for one in brokers) == sorted(addresses)
+        # A member answers from memory, and hears of one that started after it within some seconds.
+        async with asyncio.timeout(TIMEOUT_S):
+            while await brokers_of(admin) != sorted(addresses):
+                await asyncio.sleep(0.2)
         group = Group()
         sending, readers = Sending(everywhere), [Reading(everywhere, group) for _ in range(3)]
         for thread in (sending, *readers):
