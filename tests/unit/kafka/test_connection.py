@@ -1,0 +1,57 @@
+"""When answers leave a connection: a lone one at once, several in one write."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import struct
+
+from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection, Later
+from woodpecker.kafka.wire.apis import API_VERSIONS
+from woodpecker.kafka.wire.frames import versions_offered
+from woodpecker.runtime.runtime import SystemRuntime
+
+# ApiVersions, version 0, without a client's name.
+REQUEST = struct.pack(">ihhih", 10, API_VERSIONS, 0, 1, -1)
+
+
+async def seen_while_answering(requests):
+    """The bytes that the client can read after each answer is given, and at the end."""
+    loop = asyncio.get_running_loop()
+    disk, begun = loop.create_future(), asyncio.Queue()
+    near, far = socket.socketpair()
+    seen = []
+
+    def look(_=None):
+        try:
+            seen.append(len(far.recv(1 << 16, socket.MSG_DONTWAIT)))
+        except BlockingIOError:
+            seen.append(0)
+
+    async def answer(request):
+        begun.put_nowait(request)
+        return Later(iter([disk]), lambda: versions_offered(request))
+
+    connection = KafkaConnection(
+        lambda _: answer, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
+    )
+    await loop.create_connection(lambda: connection, sock=near)
+    with far:
+        for _ in range(requests):
+            far.sendall(REQUEST)
+            await begun.get()
+            disk.add_done_callback(look)  # runs right after the connection's own callback
+        disk.set_result(None)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        look()
+        connection.abort()
+        await asyncio.sleep(0)
+    return seen
+
+
+async def test_a_lone_answer_leaves_at_once_and_several_leave_together():
+    size, later = await seen_while_answering(1)
+    assert size > 0
+    assert later == 0
+    assert await seen_while_answering(3) == [0, 0, 0, 3 * size]
