@@ -2,6 +2,9 @@
 
 ``{"woodpecker": kind, "format": n, "digest": d, "value": {...}}`` and a line feed. The digest (XXH3-128)
 covers kind, format and the exact bytes of the value.
+
+Modules make their decoders when they are imported. msgspec learns a class at its first use, and a second thread
+that uses the class meanwhile crashes the process.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import re
 from typing import TypeVar
 
 import msgspec
+from msgspec.json import Decoder
 from xxhash import xxh3_128_hexdigest
 
 from woodpecker.codec.compression import Buffer
@@ -40,9 +44,9 @@ def encode(kind: str, plain: object, limit_bytes: int, *, format_number: int = 1
 
 
 def decode(
-    kind: str, data: Buffer, type_: type[T], limit_bytes: int, where: str, *, newest: int = 1
+    kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str, *, newest: int = 1
 ) -> T:
-    """The value as ``type_``; ``newest``: the highest format that this version reads.
+    """The value; ``newest``: the highest format that this version reads.
 
     Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it.
     """
@@ -63,15 +67,15 @@ def decode(
             "upgrade this one to read it"
         )
     try:
-        return msgspec.json.decode(value, type=type_)
+        return decoder.decode(value)
     except (ValueError, RecursionError) as error:  # of msgspec, and of base64 in it
         raise nonsense(where, error) from error
 
 
-def convert(plain: object, type_: type[T], where: str) -> T:
-    """What JSON gave as a ``type_``. Raises: Corrupt."""
+def convert(plain: object, decoder: Decoder[T], where: str) -> T:
+    """What JSON gave, as the decoder's type. Raises: Corrupt."""
     try:
-        return msgspec.convert(plain, type_)
+        return msgspec.convert(plain, decoder.type)
     except (ValueError, RecursionError) as error:
         raise nonsense(where, error) from error
 

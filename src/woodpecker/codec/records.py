@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.json import Decoder
 from xxhash import xxh3_128_hexdigest
 
 from woodpecker.codec.compression import Buffer
@@ -74,6 +75,18 @@ class StoreMarker:
     format: int = 1
 
 
+_OBJECT = Decoder(dict[str, Any])
+_ARRAY = Decoder(list[Any])
+_MANIFEST = Decoder(Manifest)
+_REGISTER = Decoder(Register)
+_PAGE = Decoder(_Page)
+_CURSOR = Decoder(Cursor)
+_NODE = Decoder(NodeRecord)
+_DISK = Decoder(DiskState)
+_STORE = Decoder(StoreMarker)
+_TOKENS = Decoder(Tokens)
+
+
 def digest_of(data: Buffer) -> str:
     """XXH3-128 of stored bytes, as kept in records and keys: 32 hex digits."""
     return xxh3_128_hexdigest(data)
@@ -95,13 +108,13 @@ def encode_manifest(value: Manifest) -> bytes:
 
 def decode_manifest(data: Buffer, *, where: str = "manifest") -> Manifest:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    plain = _decode("manifest", data, dict[str, Any], MAX_RECORD_BYTES, where)
+    plain = _decode("manifest", data, _OBJECT, MAX_RECORD_BYTES, where)
     try:
         plain["register"] = _unpack_register(plain["register"])
         plain["anchor"]["register"] = _unpack_register(plain["anchor"]["register"])
     except (KeyError, TypeError, ValueError) as error:
         raise nonsense(where, error) from error
-    return convert(plain, Manifest, where)
+    return convert(plain, _MANIFEST, where)
 
 
 def encode_page(items: Sequence[PageItem]) -> bytes:
@@ -120,7 +133,7 @@ def encode_page(items: Sequence[PageItem]) -> bytes:
 
 def decode_page(data: Buffer, *, where: str = "page") -> tuple[PageItem, ...]:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    page = _decode("page", data, _Page, MAX_PAGE_BYTES, where)
+    page = _decode("page", data, _PAGE, MAX_PAGE_BYTES, where)
     if bool(page.segments) == bool(page.pages):
         raise Corrupt(f"{where}: a page of nothing, or of segments and pages", where=where)
     return (*page.segments, *page.pages)
@@ -133,12 +146,12 @@ def encode_register(value: Register) -> bytes:
 
 def decode_register(data: Buffer, *, where: str = "register") -> Register:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    plain = _decode("register", data, list[Any], MAX_REGISTER_BYTES, where)
+    plain = _decode("register", data, _ARRAY, MAX_REGISTER_BYTES, where)
     try:
         expanded = _unpack_register(plain)
     except (KeyError, TypeError, ValueError) as error:
         raise nonsense(where, error) from error
-    return convert(expanded, Register, where)
+    return convert(expanded, _REGISTER, where)
 
 
 def encode_cursor(value: Cursor) -> bytes:
@@ -152,7 +165,7 @@ def encode_cursor(value: Cursor) -> bytes:
 
 def decode_cursor(data: Buffer, *, where: str = "cursor") -> Cursor:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return _decode("cursor", data, Cursor, MAX_RECORD_BYTES, where)
+    return _decode("cursor", data, _CURSOR, MAX_RECORD_BYTES, where)
 
 
 def encode_node(value: NodeRecord) -> bytes:
@@ -162,7 +175,7 @@ def encode_node(value: NodeRecord) -> bytes:
 
 def decode_node(data: Buffer, *, where: str = "node") -> NodeRecord:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return _decode("node", data, NodeRecord, MAX_RECORD_BYTES, where)
+    return _decode("node", data, _NODE, MAX_RECORD_BYTES, where)
 
 
 def encode_disk(value: DiskState) -> bytes:
@@ -172,7 +185,7 @@ def encode_disk(value: DiskState) -> bytes:
 
 def decode_disk(data: Buffer, *, where: str = "disk") -> DiskState:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    state = _decode("disk", data, DiskState, MAX_RECORD_BYTES, where)
+    state = _decode("disk", data, _DISK, MAX_RECORD_BYTES, where)
     if not state.incarnations:
         raise Corrupt(f"{where}: a disk without an incarnation", where=where)
     return state
@@ -185,7 +198,7 @@ def encode_store_marker(value: StoreMarker) -> bytes:
 
 def decode_store_marker(data: Buffer, *, where: str = "store marker") -> StoreMarker:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return _decode("store", data, StoreMarker, MAX_RECORD_BYTES, where)
+    return _decode("store", data, _STORE, MAX_RECORD_BYTES, where)
 
 
 def encode_tokens(value: Tokens) -> bytes:
@@ -195,11 +208,11 @@ def encode_tokens(value: Tokens) -> bytes:
 
 def decode_tokens(data: Buffer, *, where: str = "proof") -> Tokens:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return _decode("proof", data, Tokens, MAX_RECORD_BYTES, where)
+    return _decode("proof", data, _TOKENS, MAX_RECORD_BYTES, where)
 
 
-def _decode(kind: str, data: Buffer, type_: type[T], limit_bytes: int, where: str) -> T:
-    return decode(kind, data, type_, limit_bytes, where, newest=_FORMATS[kind])
+def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:
+    return decode(kind, data, decoder, limit_bytes, where, newest=_FORMATS[kind])
 
 
 def _pack_register(register: Register) -> list[Any]:

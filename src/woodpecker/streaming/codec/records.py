@@ -7,7 +7,9 @@ all records (woodpecker/codec/envelope.py), under kinds of their own.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
+
+from msgspec.json import Decoder
 
 from woodpecker.codec import envelope
 from woodpecker.core.ids import check_name
@@ -101,6 +103,9 @@ class _Body(Generic[R]):
     record: R
 
 
+_DECODERS: dict[type[object], Decoder[Any]] = {one: Decoder(_Body[one]) for one in _KINDS}  # type: ignore[valid-type]
+
+
 def encode(record: object, *, nonce: str) -> bytes:
     """The bytes of one write. ``nonce``: new for each, for in buckets equal bytes are one version.
 
@@ -112,7 +117,7 @@ def encode(record: object, *, nonce: str) -> bytes:
 
 def decode(data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    body = envelope.decode(_KINDS[type_], data, _Body[type_], MAX_RECORD_BYTES, where)  # type: ignore[valid-type]
+    body: _Body[R] = envelope.decode(_KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where)
     return body.record
 
 
