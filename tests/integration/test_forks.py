@@ -98,6 +98,63 @@ INHERITED = """
         sys.exit()
     assert os.waitpid(pid, 0)[1] == 0
 """
+# The parent knows of channels alone, so the child is the first to import etcd's client.
+GENERATIONS = """
+    import os, signal, sys
+    from concurrent.futures import ThreadPoolExecutor
+    import woodpecker as wp
+
+    store, metadata, service, threads = sys.argv[1:]
+
+    def channels():
+        with wp.blocking.streaming.connect(service) as streaming:
+            streaming.list_channels()
+
+    def logs():
+        with wp.blocking.connect(store, metadata=metadata) as client:
+            client.list_logs()
+
+    channels()
+    for generation in range(3):
+        if pid := os.fork():
+            sys.exit(os.waitpid(pid, 0)[1] != 0)
+        signal.alarm(40)  # instead of a hang
+        with ThreadPoolExecutor(int(threads)) as pool:
+            list(pool.map(lambda work: work(), [channels, logs, channels, logs]))
+        print(generation, end="", flush=True)
+"""
+# With its own support of forks, gRPC starts threads in the child, and those can crash it.
+NO_THREADS = """
+    import os, signal, sys
+    import woodpecker as wp
+
+    for generation in range(2):
+        with wp.blocking.streaming.connect(sys.argv[1]) as streaming:
+            streaming.list_channels()
+        assert "GRPC_ENABLE_FORK_SUPPORT" not in os.environ
+        os.dup2(1, 2)  # gRPC says so where it is too busy to prepare a fork
+        if pid := os.fork():
+            sys.exit(os.waitpid(pid, 0)[1] != 0)
+        signal.alarm(40)
+        assert len(os.listdir("/proc/self/task")) == 1
+"""
+SERVING = """
+    import asyncio, os, signal, sys
+    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.server.streaming import _make_server
+    from woodpecker.streaming.transport.services import Services
+
+    async def serve():
+        server = _make_server("127.0.0.1:0", SystemRuntime(), None)
+        await server.start(Services())
+        await server.close()
+
+    asyncio.run(serve())
+    if pid := os.fork():
+        sys.exit(os.waitpid(pid, 0)[1] != 0)
+    signal.alarm(40)
+    asyncio.run(serve())
+"""
 LEAVING = """
     import os, sys, warnings
     import woodpecker as wp
@@ -111,7 +168,9 @@ LEAVING = """
         service.connect() as streaming,
         (channel := streaming.create_channel("a")).producer() as producer,
         channel.subscribe("a"),
+        producer.transaction() as transaction,
     ):
+        transaction.send(b"not committed yet")
         for _ in range(2_000):
             writer.submit(b"on its way")
             producer.submit(b"on its way")
@@ -139,6 +198,24 @@ async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
         found = run(PREFORK, *places)
         assert run(INHERITED, *places) == "finalized"
     assert found.strip() == str(["after", "first", "meanwhile", "parent", "worker-0", "worker-1"])
+
+
+@pytest.mark.skipif(find_etcd() is None, reason=HOW_TO_GET_ETCD)
+@pytest.mark.parametrize("threads", ["1", "4"])
+async def test_workers_of_workers_open_clients_of_any_kind(tmp_path, threads):
+    async with dev_cluster(tmp_path, "--streaming", "1", "--etcd") as cluster:
+        node = cluster.nodes[0]
+        places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
+        assert run(GENERATIONS, *places, threads) == "012"
+
+
+async def test_grpc_starts_no_threads_in_a_child(tmp_path):
+    async with dev_cluster(tmp_path, "--streaming", "1") as cluster:
+        assert run(NO_THREADS, cluster.streaming[0]) == ""
+
+
+def test_a_child_serves_though_its_parent_has_served():
+    run(SERVING)
 
 
 def test_a_pool_of_processes():

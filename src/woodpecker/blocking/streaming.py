@@ -392,7 +392,7 @@ class Transaction(Shown):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._portal.call(self._inner.__aexit__(kind, error, trace))
+        self._portal.let_go(lambda: self._inner.__aexit__(kind, error, trace))
 
 
 class Subscription(Shown, Handle, Iterator[Message]):

@@ -1,8 +1,8 @@
 """A library of machine code that keeps threads, loaded a second time for a forked child.
 
 The loader of the system gives one file one set of variables, so the child loads a copy of the file. The modules
-that use the library are imported again and take the place of the old ones, whose classes others may hold: a function
-looks its globals up when it runs, and then finds the library that has threads here.
+that use the library are reloaded in place. Others may hold their former classes: a function looks its globals up
+when it runs, and then finds the library that has threads here.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from importlib import import_module
+from contextlib import contextmanager, suppress
+from importlib import import_module, reload
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
 from importlib.util import spec_from_file_location
 from pathlib import Path
+from pkgutil import iter_modules
 from types import ModuleType
 
 
@@ -23,25 +24,34 @@ def load_anew(package: str, users: tuple[str, ...]) -> ModuleType:
 
     Everything else in this process keeps the old one. Needs Linux. Raises: OSError, ImportError.
     """
-    old = {
-        name: module
-        for name, module in sys.modules.items()
-        if name == package
-        or (name.startswith((f"{package}.", *users)) and not name.endswith("_pb2"))
-    }
+    for start in users:
+        _import_all(start)
+    # In the order in which their imports ended, so each module comes after those that it needs.
+    loaded = sys.modules.copy()
+    old = {name: loaded[name] for name in loaded if name.partition(".")[0] == package}
     for name in old:
         del sys.modules[name]
     try:
         with _copied(old):
             again = import_module(package)
-            new = {name: import_module(name) for name in old if name.startswith(users)}
+            for name, module in loaded.items():
+                if name.startswith(users) and not name.endswith("_pb2"):
+                    reload(module)
     finally:
-        for name in [name for name in sys.modules if name.startswith(f"{package}.")]:
-            del sys.modules[name]
+        for name in sys.modules.copy():
+            if name.startswith(f"{package}."):
+                del sys.modules[name]
         sys.modules.update(old)
-    for name, module in new.items():
-        vars(old[name]).update(vars(module))
     return again
+
+
+def _import_all(start: str) -> None:
+    """Import the modules whose names begin so: imported later, they would get the old library."""
+    parent = start.rpartition(".")[0]
+    for module in iter_modules(import_module(parent).__path__, f"{parent}."):
+        if module.name.startswith(start):
+            with suppress(ImportError):  # it needs an extra that is not installed
+                import_module(module.name)
 
 
 class _Copies:
@@ -68,11 +78,12 @@ def _copied(modules: dict[str, ModuleType]) -> Iterator[None]:
             if (file := getattr(module, "__file__", None) or "").endswith(tuple(EXTENSION_SUFFIXES))
         }
     )
-    sys.meta_path.insert(0, finder)
+    # New lists: another thread may be going through the present one.
+    sys.meta_path = [finder, *sys.meta_path]
     try:
         yield
     finally:
-        sys.meta_path.remove(finder)
+        sys.meta_path = [one for one in sys.meta_path if one is not finder]
 
 
 def _copy(file: str) -> str:

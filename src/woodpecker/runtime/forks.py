@@ -1,6 +1,6 @@
 """Handles do not survive ``fork``: sockets, locks and tokens would be used twice.
 
-A handle that registers here is told so once in a forked child, and its next call answers Closed.
+A handle that registers here is told so once in a forked child.
 This costs nothing per call, unlike asking for the pid each time.
 
 Some libraries keep threads for the whole process, which do not come along. In a child of a process that has used
@@ -14,6 +14,8 @@ import os
 import sys
 import threading
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from types import ModuleType
 from typing import Literal, Protocol, TypeVar
@@ -29,7 +31,7 @@ class Handle(Protocol):
     """Something a child process must not use."""
 
     def on_fork(self) -> None:
-        """Refuse every later call with Closed."""
+        """Forget the parent's work. A handle that users hold refuses every later call with Closed."""
 
 
 _USERS: dict[Library, tuple[str, ...]] = {
@@ -60,20 +62,23 @@ def use_threads_of(library: Library) -> None:
     Raises: InvalidRequest: the process that forked this one has used it, and it cannot be loaded anew.
     """
     with _loading:
-        if library not in _used:
+        if library in _used and library not in _left_behind:
+            return
+        with _without_fork_support():
             _used.add(library)
-            _hold(import_module(library))
-        if library in _left_behind:
-            try:
-                new = load_anew(library, _USERS[library])
-            except (OSError, ImportError, AttributeError) as error:
-                raise InvalidRequest(
-                    f"this process was forked from one that had used {library}, whose threads do not come along, and a "
-                    f"second copy cannot be loaded ({error}): start workers by 'spawn' or 'forkserver', or connect in "
-                    "the workers only and not before the fork"
-                ) from error
-            _left_behind.discard(library)
-            _hold(new)
+            _hold(_load_again(library) if library in _left_behind else import_module(library))
+        _left_behind.discard(library)
+
+
+def _load_again(library: Library) -> ModuleType:
+    try:
+        return load_anew(library, _USERS[library])
+    except (OSError, ImportError, AttributeError) as error:
+        raise InvalidRequest(
+            f"this process was forked from one that had used {library}, whose threads do not come along, and a "
+            f"second copy cannot be loaded ({error}): start workers by 'spawn' or 'forkserver', or connect in "
+            "the workers only and not before the fork"
+        ) from error
 
 
 def _hold(library: ModuleType) -> None:
@@ -83,18 +88,29 @@ def _hold(library: ModuleType) -> None:
 
 
 def import_grpc() -> None:
-    """Import gRPC without its own support of forks, which ends the child by SIGABRT if a thread of the parent uses it.
+    """Import gRPC without its own support of forks. Raises: ImportError."""
+    # While another thread loads it anew, it is missing from sys.modules.
+    if "grpc" not in _used and "grpc" not in sys.modules:
+        with _without_fork_support():
+            import_module("grpc")
 
-    gRPC asks the environment once, when it is loaded. What the environment says already is left alone. Raises: ImportError.
+
+@contextmanager
+def _without_fork_support() -> Iterator[None]:
+    """Turn off gRPC's own support of forks, which crashes the child if a thread of the parent uses gRPC.
+
+    Each copy of gRPC asks the environment once: when it is loaded or, from 1.86 on, when it starts.
+    What the environment says already is left alone.
     """
     name = "GRPC_ENABLE_FORK_SUPPORT"
-    if name in os.environ or "grpc" in sys.modules:
+    if name in os.environ:
+        yield
         return
     os.environ[name] = "0"
     try:
-        import_module("grpc")
+        yield
     finally:
-        del os.environ[name]  # programs that this one starts decide for themselves
+        os.environ.pop(name, None)  # programs that this one starts decide for themselves
 
 
 def _in_child() -> None:

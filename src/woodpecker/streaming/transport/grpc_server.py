@@ -17,6 +17,7 @@ from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
 from woodpecker.keyring import Keyring
 from woodpecker.observability.refusals import Refusals
+from woodpecker.runtime.forks import use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
@@ -58,6 +59,7 @@ class GrpcServer:
         access: Access | None = None,
         settings: GrpcSettings = DEFAULTS,
     ) -> None:
+        use_threads_of("grpc")
         access = access or Access()
         self.settings = settings
         self._runtime = runtime
