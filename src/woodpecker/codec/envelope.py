@@ -3,7 +3,7 @@
 ``{"woodpecker": kind, "format": n, "digest": d, "value": {...}}`` and a line feed. The digest (XXH3-128)
 covers kind, format and the exact bytes of the value.
 
-Modules make their decoders when they are imported. msgspec learns a class at its first use, and a second thread
+Callers make their decoders when they are imported. msgspec learns a class at its first use, and a second thread
 that uses the class meanwhile crashes the process.
 """
 
