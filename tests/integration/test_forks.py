@@ -138,6 +138,29 @@ NO_THREADS = """
         signal.alarm(40)
         assert len(os.listdir("/proc/self/task")) == 1
 """
+# A program that imports gRPC first keeps gRPC's support of forks for calls of its own.
+OWN_CALLS = """
+    import os, signal, sys, time
+    import grpc
+    import woodpecker as wp
+
+    def ask():
+        with grpc.insecure_channel(sys.argv[1]) as channel:
+            try:
+                channel.unary_unary("/no.Such/Method")(b"", timeout=30)
+            except grpc.RpcError as error:
+                print(error.code().name, flush=True)
+
+    with wp.blocking.streaming.connect(sys.argv[1]) as streaming:
+        streaming.list_channels()
+    ask()
+    time.sleep(1)  # gRPC prepares a fork only while it is idle
+    if pid := os.fork():
+        os._exit(os.waitpid(pid, 0)[1] != 0)
+    signal.alarm(20)
+    ask()
+    os._exit(0)
+"""
 SERVING = """
     import asyncio, os, signal, sys
     from woodpecker.runtime.runtime import SystemRuntime
@@ -212,6 +235,11 @@ async def test_workers_of_workers_open_clients_of_any_kind(tmp_path, threads):
 async def test_grpc_starts_no_threads_in_a_child(tmp_path):
     async with dev_cluster(tmp_path, "--streaming", "1") as cluster:
         assert run(NO_THREADS, cluster.streaming[0]) == ""
+
+
+async def test_a_program_keeps_its_own_calls_of_grpc_in_a_child(tmp_path):
+    async with dev_cluster(tmp_path, "--streaming", "1") as cluster:
+        assert run(OWN_CALLS, cluster.streaming[0]).split() == ["UNIMPLEMENTED"] * 2
 
 
 def test_a_child_serves_though_its_parent_has_served():

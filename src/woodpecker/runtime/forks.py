@@ -15,7 +15,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from importlib import import_module
 from types import ModuleType
 from typing import Literal, Protocol, TypeVar
@@ -40,6 +40,7 @@ _USERS: dict[Library, tuple[str, ...]] = {
 }
 _used: set[Library] = set()
 _left_behind: set[Library] = set()  # their threads are in the process that forked this one
+_own: set[Library] = set()  # loaded by Woodpecker; the program decides about one that it loaded
 _loading = threading.Lock()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
 _calls: weakref.WeakSet[object] = weakref.WeakSet()
@@ -64,7 +65,8 @@ def use_threads_of(library: Library) -> None:
     with _loading:
         if library in _used and library not in _left_behind:
             return
-        with _without_fork_support():
+        is_own = library in _own or library in _left_behind
+        with _without_fork_support() if library == "grpc" and is_own else nullcontext():
             _used.add(library)
             _hold(_load_again(library) if library in _left_behind else import_module(library))
         _left_behind.discard(library)
@@ -91,8 +93,9 @@ def import_grpc() -> None:
     """Import gRPC without its own support of forks. Raises: ImportError."""
     # While another thread loads it anew, it is missing from sys.modules.
     if "grpc" not in _used and "grpc" not in sys.modules:
-        with _without_fork_support():
+        with _loading, _without_fork_support():
             import_module("grpc")
+            _own.add("grpc")
 
 
 @contextmanager
