@@ -72,9 +72,8 @@ class Outbox:
         self._is_blocked = True
 
     def unblock(self) -> None:
-        """It has sent everything."""
+        """It has sent everything; ``flush`` sends more."""
         self._is_blocked = False
-        self.flush()
 
     def close(self) -> None:
         """Nothing can be sent any more."""

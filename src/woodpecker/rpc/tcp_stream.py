@@ -149,8 +149,14 @@ class Stream(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         """It has room."""
-        if self._outbox is not None and not self._is_lost:
+        if self._outbox is not None:
             self._outbox.unblock()
+            # Not from here: asyncio ends a connection twice if it breaks within this call.
+            asyncio.get_running_loop().call_soon(self._send_more)
+
+    def _send_more(self) -> None:
+        if self._outbox is not None and not self._is_lost:
+            self._outbox.flush()
             if not self._outbox.unsent_bytes:
                 self._owner.drained()
 

@@ -6,6 +6,8 @@ import asyncio
 import socket
 from typing import Any
 
+import pytest
+
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_stream import Stream
 
@@ -51,6 +53,36 @@ async def test_a_connection_that_has_ended_is_not_broken_once_more():
     for _ in range(5):
         await asyncio.sleep(0)
     far.close()
+    assert not complaints
+    assert len(owner.ends) == 1
+
+
+@pytest.mark.parametrize("who", ["peer", "owner"])
+async def test_a_connection_ends_once_if_it_breaks_when_the_socket_has_room_again(who):
+    loop, owner, complaints = asyncio.get_running_loop(), Owner(), list[dict[str, Any]]()
+    loop.set_exception_handler(lambda _, context: complaints.append(context))
+    near, far = socket.socketpair()
+    far.setblocking(False)
+
+    class Breaking(Stream):
+        def resume_writing(self):
+            if who == "peer":
+                far.shutdown(socket.SHUT_RDWR)
+            super().resume_writing()
+
+    scratch = memoryview(bytearray(1 << 16))
+    stream = Breaking(owner, WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
+    owner.drained = lambda: stream.abort("all is sent")
+    await loop.create_connection(lambda: stream, sock=near)
+    with far:
+        # The owner hears of room only if the last bytes had to wait for it.
+        while stream.unsent_bytes < (SENT_BYTES if who == "peer" else 1):
+            stream.send(bytes(1 << 15))
+            await asyncio.sleep(0)
+        while await loop.sock_recv(far, 1 << 20):
+            pass
+        for _ in range(5):
+            await asyncio.sleep(0)
     assert not complaints
     assert len(owner.ends) == 1
 
