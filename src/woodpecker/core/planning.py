@@ -127,11 +127,12 @@ def _object(mode: str, wait_ms: float, load: Load, prices: Prices, speeds: Speed
     full_put_ms = speeds.put_ms + CUT_BYTES / speeds.put_mb_s / 1000
     gather_ms = max(wait_ms, speeds.put_ms)
     gathered = load.bytes_s * gather_ms / 1000
+    middle = 0.5  # of the longest wait in a block, what the median entry waits
     if gathered >= CUT_BYTES:
         block, put_ms = float(CUT_BYTES), full_put_ms
         held_ms = block / load.bytes_s * 1000
     elif gathered <= load.entry_bytes:  # each entry alone
-        block, put_ms, held_ms = load.entry_bytes, speeds.put_ms, 2 * wait_ms
+        block, put_ms, held_ms, middle = load.entry_bytes, speeds.put_ms, wait_ms, 1.0
     else:
         put_ms = speeds.put_ms + gathered / speeds.put_mb_s / 1000
         block, held_ms = gathered, gather_ms
@@ -142,7 +143,7 @@ def _object(mode: str, wait_ms: float, load: Load, prices: Prices, speeds: Speed
         mode=mode,
         block_bytes=block,
         puts_s=blocks_s,
-        p50_ms=held_ms / 2 + put_ms,
+        p50_ms=held_ms * middle + put_ms,
         p99_ms=held_ms + put_ms + speeds.put_p99_ms - speeds.put_ms,
         requests_usd=requests + _sealing_usd(load, blocks_s, prices),
         storage_usd=_kept_gib(load) * prices.storage,

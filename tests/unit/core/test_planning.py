@@ -72,6 +72,11 @@ def test_nodes_cost_machines_and_traffic_files_cost_disk():
     assert quorum.total_usd == quorum.requests_usd + quorum.storage_usd + quorum.machines_usd
 
 
+def test_an_entry_that_is_alone_in_its_block_waits_for_one_linger():
+    rare = of_object(100, 4000, 1000)
+    assert (rare.p50_ms, rare.p99_ms) == (4000 + Speeds().put_ms, 4000 + Speeds().put_p99_ms)
+
+
 @given(st.floats(1, 1e9), st.floats(1, 1e6), st.integers(0, 59_000))
 def test_longer_lingers_never_cost_more_and_never_answer_sooner(bytes_s, entry, linger):
     short, long = of_object(bytes_s, linger, entry), of_object(bytes_s, linger + 1000, entry)
