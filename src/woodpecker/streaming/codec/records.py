@@ -103,6 +103,7 @@ class _Body(Generic[R]):
     record: R
 
 
+# mypy takes no variable as the argument of a generic class; msgspec needs the real one.
 _DECODERS: dict[type[object], Decoder[Any]] = {one: Decoder(_Body[one]) for one in _KINDS}  # type: ignore[valid-type]
 
 
