@@ -84,6 +84,9 @@ class Outbox:
     def flush(self) -> None:
         """Send what the socket takes now."""
         while self._parts and not self._is_blocked and not self._is_closed:
+            # A closing transport drops its slices: what we wrote after them would follow a gap.
+            if self._transport.is_closing():
+                return
             if self._is_plain:
                 self._write()
             else:

@@ -21,6 +21,9 @@ class Plain:
     def set_write_buffer_limits(self, high, low):
         pass
 
+    def is_closing(self):
+        return False
+
 
 @on_virtual_time
 async def test_frames_leave_at_once_when_awaited_then_many_then_at_the_end_of_the_turn():

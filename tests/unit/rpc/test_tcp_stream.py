@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from typing import Any
 
@@ -85,6 +86,45 @@ async def test_a_connection_ends_once_if_it_breaks_when_the_socket_has_room_agai
             await asyncio.sleep(0)
     assert not complaints
     assert len(owner.ends) == 1
+
+
+@pytest.mark.parametrize("when", ["before the end of the turn", "when the socket has room again"])
+async def test_a_connection_that_was_aborted_sends_nothing_more(when):
+    """asyncio drops what it gets from then on, so bytes that went past it would leave a gap."""
+    loop, owner, came = asyncio.get_running_loop(), Owner(), bytearray()
+    near, far = socket.socketpair()
+    far.setblocking(False)
+
+    def receive():
+        with contextlib.suppress(BlockingIOError):
+            while more := far.recv(1 << 20):
+                came.extend(more)
+
+    before = []
+
+    def abort():
+        stream.abort("given up")
+        receive()
+        before.append(len(came))
+
+    class Aborting(Stream):
+        def resume_writing(self):
+            loop.call_soon(abort)
+            super().resume_writing()
+
+    scratch = memoryview(bytearray(1 << 16))
+    stream = Aborting(owner, WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
+    await loop.create_connection(lambda: stream, sock=near)
+    with far:
+        stream.send(b"leaves at once")
+        stream.send(bytes(SENT_BYTES))
+        if when == "before the end of the turn":
+            abort()
+        while not owner.ends:
+            receive()
+            await asyncio.sleep(0)
+        receive()
+    assert before == [len(came)]
 
 
 async def test_the_first_frame_after_something_came_leaves_at_once():
