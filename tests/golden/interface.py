@@ -1,6 +1,7 @@
-"""What programs and scripts may rely on: public names with their parameters, commands with their flags, settings.
+"""What programs may rely on: public names, flags, settings, JSON fields, HTTP routes and gRPC messages.
 
-``python tests/golden/interface.py > tests/golden/interface.json`` writes it down when a version is released.
+``python tests/golden/interface.py > tests/golden/interface-COMMIT.json`` records a release.
+``interface.json`` is the record of the first one, 73890b9.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import importlib
 import inspect
 import json
+import pkgutil
 import re
 import sys
 from pathlib import Path
@@ -106,12 +108,56 @@ def documents(page: Path = PAGE) -> dict[str, list[str]]:
     }
 
 
+def http() -> dict[str, list[str]]:
+    """The parameters of each route, and the fields of each type of response."""
+    from woodpecker.server.console.routes import document
+
+    api = document()
+    routes = {
+        f"{method.upper()} {path}": sorted(one["name"] for one in operation.get("parameters", ()))
+        for path, operations in api["paths"].items()
+        for method, operation in operations.items()
+    }
+    schemas = api["components"]["schemas"]
+    return routes | {name: sorted(schema["properties"]) for name, schema in schemas.items()}
+
+
+def grpc() -> dict[str, list[str]]:
+    """The methods of each service, and the numbered fields of each message and enum."""
+    from woodpecker.streaming import v1
+
+    found: dict[str, list[str]] = {}
+
+    def walk(messages: Any, enums: Any) -> None:
+        for enum in enums:
+            found[enum.full_name] = [f"{value.name} = {value.number}" for value in enum.values]
+        for message in messages:
+            found[message.full_name] = [f"{one.name} = {one.number}" for one in message.fields]
+            walk(message.nested_types, message.enum_types)
+
+    for module in pkgutil.iter_modules(v1.__path__, f"{v1.__name__}."):
+        file = importlib.import_module(module.name).DESCRIPTOR
+        walk(file.message_types_by_name.values(), file.enum_types_by_name.values())
+        for service in file.services_by_name.values():
+            found[service.full_name] = [method.name for method in service.methods]
+    return found
+
+
 def interface() -> dict[str, Any]:
     """All of it."""
     return {
         "python": python(), "commands": commands(), "settings": settings(), "documents": documents(),
+        "http": http(), "grpc": grpc(),
     }  # fmt: skip
 
 
+def _one_entry_per_line(section: Any) -> str:
+    if not isinstance(section, dict):
+        return json.dumps(section)
+    entries = (f"{json.dumps(name)}: {json.dumps(section[name])}" for name in sorted(section))
+    return "{\n" + ",\n".join(entries) + "\n}"
+
+
 if __name__ == "__main__":
-    json.dump(interface(), sys.stdout, indent=0, sort_keys=True)
+    sections = (f'"{name}": {_one_entry_per_line(part)}' for name, part in interface().items())
+    sys.stdout.write("{\n" + ",\n".join(sections) + "\n}\n")

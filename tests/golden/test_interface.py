@@ -7,11 +7,25 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
 from tests.golden.interface import interface
 
-RELEASED = json.loads(Path(__file__).with_name("interface.json").read_text(encoding="utf-8"))
-NOW = interface()
+RECORDS = {"73890b9": "interface.json", "81fc9c8": "interface-81fc9c8.json"}
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+
+
+def recorded(commit):
+    return json.loads(Path(__file__).with_name(RECORDS[commit]).read_text(encoding="utf-8"))
+
+
+@pytest.fixture(params=RECORDS)
+def released(request):
+    return recorded(request.param)
+
+
+@pytest.fixture(scope="module")
+def today():
+    return interface()
 
 
 def broken_calls(before: list[list[Any]], now: list[list[Any]]) -> Iterator[str]:
@@ -38,40 +52,52 @@ def broken_calls(before: list[list[Any]], now: list[list[Any]]) -> Iterator[str]
             yield f"{name} is new and must be given"
 
 
-def test_python() -> None:
+def test_python(released, today) -> None:
     faults = []
-    for name, before in RELEASED["python"].items():
-        if name not in NOW["python"]:
+    for name, before in released["python"].items():
+        if name not in today["python"]:
             faults.append(f"{name} is gone")
         elif before is not None:
-            now = NOW["python"][name]
+            now = today["python"][name]
             faults += [f"{name}: {fault}" for fault in broken_calls(before, now or [])]
     assert faults == []
 
 
-def test_commands_and_flags() -> None:
-    everywhere = set(NOW["commands"]["woodpecker"]) | {
+def test_commands_and_flags(released, today) -> None:
+    everywhere = set(today["commands"]["woodpecker"]) | {
         *("--store", "--metadata", "--buffer", "--output", "-o", "--debug"),
     }
     assert {
         command: lost
-        for command, flags in RELEASED["commands"].items()
-        if (lost := set(flags) - set(NOW["commands"].get(command, ())) - everywhere)
-        or command not in NOW["commands"]
+        for command, flags in released["commands"].items()
+        if (lost := set(flags) - set(today["commands"].get(command, ())) - everywhere)
+        or command not in today["commands"]
     } == {}
 
 
-def test_settings() -> None:
-    assert set(RELEASED["settings"]) <= set(NOW["settings"])
+def test_settings(released, today) -> None:
+    assert set(released["settings"]) <= set(today["settings"])
 
 
-def test_members_of_json() -> None:
-    assert len(RELEASED["documents"]) > 40
-    lost = {
-        command: set(members) - set(NOW["documents"].get(command, ()))
-        for command, members in RELEASED["documents"].items()
+def lost_names(before, now):
+    """For each entry of a release, the names that it no longer has."""
+    return {
+        entry: sorted(set(names) - set(now.get(entry, ())))
+        for entry, names in before.items()
+        if entry not in now or not set(names) <= set(now[entry])
     }
-    assert {command: members for command, members in lost.items() if members} == {}
+
+
+def test_json_fields(released, today) -> None:
+    assert len(released["documents"]) > 40
+    assert lost_names(released["documents"], today["documents"]) == {}
+
+
+@pytest.mark.parametrize("protocol", ["http", "grpc"])
+def test_routes_and_messages(protocol, today) -> None:
+    before = recorded("81fc9c8")[protocol]
+    assert len(before) > 40
+    assert lost_names(before, today[protocol]) == {}
 
 
 def test_each_way_to_break_a_call_is_found() -> None:
