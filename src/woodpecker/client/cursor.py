@@ -16,7 +16,15 @@ from woodpecker.client.reader_start import tail
 from woodpecker.codec import records
 from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Manifest
-from woodpecker.errors import Conflict, Fenced, InvalidRequest, NotFound, OutOfRange
+from woodpecker.errors import (
+    Conflict,
+    Fenced,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    OutOfRange,
+    Unavailable,
+)
 from woodpecker.metadata.cursors import Cursors, StoredCursor
 
 CREATE_TRIES = 8
@@ -98,7 +106,13 @@ class Cursor:
             may_go_back = True
             written = await self._cursors.change(self._log_id, self.name, decide)
         if position < before.position:
-            await self._check_kept(written, before)
+            try:
+                await self._check_kept(written, before)
+            except Unavailable as error:
+                raise OutcomeUnknown(
+                    f"cursor {self.name!r} of log {self._log!r} was moved back, but it is not known "
+                    f"whether seq {position} is still kept; commit it again: {error}"
+                ) from error
         assert written.cursor is not None
         self._cursor = written.cursor
 

@@ -1,10 +1,9 @@
-"""The typed view of the metadata store: manifests, and the one loop that changes them.
+"""The typed view of the metadata store: manifests, and how they change.
 
-Every change is ``core.transitions.apply`` written by compare-and-swap (CAS).
+Every change is ``core.transitions.apply`` written by compare-and-swap (``cas.py``).
 
-[L6] When the answer to a CAS is lost, the same bytes are sent again under the same condition. Its effect in the
-state read back decides: my epoch and token, the segment closed at my E. A version that moved decides nothing,
-for a trim may have come between.
+[L6] After a lost reply, the command's effect in the state read back decides: my epoch and token, the segment
+closed at my E. A version that moved decides nothing, for a trim may have come between.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from woodpecker.codec import keys, records
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.commands import Command, Refusal, RefusalReason
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.transitions import apply, took_effect
@@ -26,14 +24,11 @@ from woodpecker.errors import (
     InvalidRequest,
     LogEnded,
     NotFound,
-    OutcomeUnknown,
-    Unavailable,
     WoodpeckerError,
 )
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.runtime.runtime import Runtime
-
-CHANGE_TIMEOUT_MS = 30_000
 
 MakeCommand = Callable[[Manifest | None], Command]
 
@@ -118,83 +113,38 @@ class Catalog:
         """
         if self._read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
-        change = _Change(self, name, command, self._runtime, timeout_ms)
-        return await change.run()
+        is_sent = False
 
+        async def read() -> tuple[Manifest | None, str | None]:
+            seen = await self.load(name)
+            return seen.manifest, seen.version
 
-class _Change:
-    """One command on its way into the manifest."""
-
-    def __init__(
-        self,
-        catalog: Catalog,
-        name: str,
-        command: Command | MakeCommand,
-        runtime: Runtime,
-        timeout_ms: int,
-    ) -> None:
-        self._catalog = catalog
-        self._name = name
-        self._make = command if callable(command) else None
-        self._command: Command | None = None if callable(command) else command
-        self._runtime = runtime
-        self._deadline_ms = runtime.monotonic_ms() + timeout_ms
-        self._doubt: tuple[Manifest, bytes, str | None] | None = None  # sent, no answer
-        self._sent = False
-        self._is_unknown = False  # what was sent last may have taken effect, or may still
-
-    async def run(self) -> Manifest:
-        attempt = 0
-        while True:
-            try:
-                done = await self._attempt()
-            except (Unavailable, OutcomeUnknown) as error:
-                attempt += 1
-                await self._pause(attempt, error)
-                continue
-            if done is not None:
-                return done
-
-    async def _attempt(self) -> Manifest | None:
-        """Read, decide, write; None: the version moved, read again."""
-        seen = await self._catalog.load(self._name)
-        if self._command is None:
-            assert self._make is not None
-            self._command = self._make(seen.manifest)
-        if self._sent and took_effect(seen.manifest, self._command):
-            assert seen.manifest is not None
-            return seen.manifest
-        if self._doubt is None or self._doubt[2] != seen.version:
-            after = apply(seen.manifest, self._command)
+        def decide(found: Manifest | None) -> Write[Manifest | None] | None:
+            nonlocal command, is_sent
+            if callable(command):
+                command = command(found)
+            if is_sent and took_effect(found, command):
+                return None
+            after = apply(found, command)
             if isinstance(after, Refusal):
-                raise _error(self._name, after)
-            if after == seen.manifest:
-                return after
+                raise _error(name, after)
+            if after == found:
+                return None
+            is_sent = True
             after = replace(after, nonce=self._runtime.token())
-            self._doubt = (after, records.encode_manifest(after), seen.version)
-            self._is_unknown = False  # the version moved without the effect
-        return await self._write(*self._doubt)
+            return Write(after, records.encode_manifest(after))
 
-    async def _write(self, after: Manifest, data: bytes, version: str | None) -> Manifest | None:
-        self._sent = True
-        try:
-            await self._catalog.store.put(keys.manifest(self._name), data, expect=version)
-        except Conflict:
-            return None
-        except OutcomeUnknown:
-            self._is_unknown = True
-            raise
-        return after
-
-    async def _pause(self, attempt: int, error: WoodpeckerError) -> None:
-        if self._runtime.monotonic_ms() >= self._deadline_ms:
-            if self._is_unknown:
-                raise OutcomeUnknown(
-                    f"log {self._name!r}: a change of its metadata was sent to "
-                    f"{self._catalog.store.url} and not answered: {error}"
-                ) from error
-            raise error
-        await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+        manifest, _ = await Swap(
+            store=self.store,
+            runtime=self._runtime,
+            key=keys.manifest(name),
+            read=read,
+            decide=decide,
+            what=f"log {name!r}",
+            timeout_ms=timeout_ms,
+        ).run()
+        assert manifest is not None
+        return manifest
 
 
 def _error(name: str, refusal: Refusal) -> WoodpeckerError:

@@ -11,12 +11,10 @@ from dataclasses import dataclass, replace
 
 from woodpecker.codec import keys, records
 from woodpecker.codec.records import Cursor
-from woodpecker.core.backoff import delay_ms
-from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, Unavailable
+from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.metadata.base import MetadataStore, Record
+from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime
-
-CHANGE_TIMEOUT_MS = 30_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,29 +63,35 @@ class Cursors:
     async def change(self, log_id: str, name: str, decide: Decide) -> StoredCursor:
         """Write what ``decide`` makes of the present cursor; return the cursor as it then stands.
 
-        After an unclear answer the very same write is repeated, and the nonce read back decides.
-        Raises: OutcomeUnknown, Unavailable: no definite answer for 30 s. What ``decide`` raises.
+        After a lost reply the nonce that is read back tells whether the write took effect.
+        Raises: as ``Swap.run``, and what ``decide`` raises.
         """
         self._check_writable()
-        deadline_ms = self._runtime.monotonic_ms() + CHANGE_TIMEOUT_MS
-        seen = await self.load(log_id, name)
-        wanted, attempt = decide(seen.cursor), 0
-        while wanted is not None:
-            wanted = self._stamped(wanted) if attempt == 0 else wanted
-            try:
-                version = await self._put(log_id, name, wanted, seen.version)
-                return replace(_as_stored(name, wanted, version), is_written=True)
-            except Conflict:
-                seen = await self.load(log_id, name)
-                if seen.cursor is not None and seen.cursor.nonce == wanted.nonce:
-                    return replace(seen, is_written=True)
-                wanted, attempt = decide(seen.cursor), 0
-            except (OutcomeUnknown, Unavailable):
-                attempt += 1
-                if self._runtime.monotonic_ms() >= deadline_ms:
-                    raise
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
-        return seen
+        sent: Cursor | None = None
+
+        async def read() -> tuple[Cursor | None, str | None]:
+            seen = await self.load(log_id, name)
+            return seen.cursor, seen.version
+
+        def write_over(found: Cursor | None) -> Write[Cursor | None] | None:
+            nonlocal sent
+            if sent is not None and found is not None and found.nonce == sent.nonce:
+                return None
+            if (wanted := decide(found)) is None:
+                return None
+            sent = self._stamped(wanted)
+            return Write(sent, records.encode_cursor(sent))
+
+        cursor, version = await Swap(
+            store=self._store,
+            runtime=self._runtime,
+            key=keys.cursor(log_id, name),
+            read=read,
+            decide=write_over,
+            what=f"cursor {name!r}",
+        ).run()
+        is_written = sent is not None and cursor is not None and cursor.nonce == sent.nonce
+        return StoredCursor(name=name, cursor=cursor, version=version, is_written=is_written)
 
     async def restore(
         self, log_id: str, written: StoredCursor, before: Cursor | None, *, earliest: int = 0

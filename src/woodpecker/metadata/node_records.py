@@ -12,21 +12,17 @@ from dataclasses import dataclass
 
 from woodpecker.codec import keys, records
 from woodpecker.core import membership
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.errors import (
-    Conflict,
     Corrupt,
     InvalidRequest,
     NotFound,
-    OutcomeUnknown,
-    Unavailable,
     WoodpeckerError,
 )
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime
 
-CHANGE_TIMEOUT_MS = 30_000
 WATCH_MS = 500.0  # between looks at a node that may be alive
 PRESENCE_MS = 5_000  # how long a node stays announced after its end
 
@@ -102,6 +98,34 @@ class NodeRecords:
         data = records.encode_node(record)
         return await self._store.put(keys.node(record.node), data, expect=expect)
 
+    async def change(
+        self, node: str, decide: Callable[[NodeRecord | None], NodeRecord]
+    ) -> StoredNode:
+        """Write what ``decide`` makes of the node's record, unless it returns the record unchanged.
+
+        Raises: as ``Swap.run``, and what ``decide`` raises.
+        """
+
+        async def read() -> tuple[NodeRecord | None, str | None]:
+            seen = await self.load(node)
+            return (None, None) if seen is None else (seen.record, seen.version)
+
+        def write_over(found: NodeRecord | None) -> Write[NodeRecord | None] | None:
+            wanted = decide(found)
+            return None if wanted == found else Write(wanted, records.encode_node(wanted))
+
+        record, version = await Swap(
+            store=self._store,
+            runtime=self._runtime,
+            key=keys.node(node),
+            read=read,
+            decide=write_over,
+            what=f"node {node}",
+        ).run()
+        assert record is not None
+        assert version is not None
+        return StoredNode(record=record, version=version)
+
     # --- what administrators do ---
 
     async def drain(self, node: str) -> NodeRecord:
@@ -146,31 +170,23 @@ class NodeRecords:
     async def _known(self, node: str) -> StoredNode:
         seen = await self.load(node)
         if seen is None:
-            raise NotFound(f"no LogStore node {node!r} has ever registered in {self._store.url}")
+            raise self._unknown(node)
         return seen
+
+    def _unknown(self, node: str) -> NotFound:
+        return NotFound(f"no LogStore node {node!r} has ever registered in {self._store.url}")
 
     async def _change(
         self, node: str, make: Callable[[NodeRecord], NodeRecord], *wanted: NodeState
     ) -> NodeRecord:
         """Until the record read shows one of the states wanted, whoever brought that about."""
-        deadline_ms = self._runtime.monotonic_ms() + CHANGE_TIMEOUT_MS
-        attempt = 0
-        while True:
-            try:
-                seen = await self._known(node)
-                if seen.record.state in wanted:
-                    return seen.record
-                changed = make(seen.record)
-                if changed.state not in wanted:
-                    raise InvalidRequest(
-                        f"node {node} is {seen.record.state}: start it again first"
-                    )
-                await self.put(changed, expect=seen.version)
-                return changed
-            except Conflict:  # its next beat was faster
-                attempt = 0
-            except (OutcomeUnknown, Unavailable):
-                attempt += 1
-                if self._runtime.monotonic_ms() >= deadline_ms:
-                    raise
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+
+        def decide(found: NodeRecord | None) -> NodeRecord:
+            if found is None:
+                raise self._unknown(node)
+            changed = found if found.state in wanted else make(found)
+            if changed.state not in wanted:
+                raise InvalidRequest(f"node {node} is {found.state}: start it again first")
+            return changed
+
+        return (await self.change(node, decide)).record

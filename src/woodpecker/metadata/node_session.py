@@ -19,13 +19,13 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from woodpecker.codec import keys
 from woodpecker.codec.records import encode_node
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.membership import Load, NodeRecord, NodeState, beaten, is_news
 from woodpecker.core.node_disk import Progress
-from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.beats import beat_until_lost
 from woodpecker.metadata.node_records import PRESENCE_MS, NodeRecords, StoredNode
@@ -36,7 +36,6 @@ BEAT_MS = 1_500.0
 SLOW_BEAT_MS = 10_000.0
 ASK_SLOW_MS = 60_000.0
 RETRY_FIRST_MS, RETRY_LIMIT_MS = 200.0, 2_000.0
-REGISTER_TIMEOUT_MS = 30_000
 GOODBYE_S = 3.0
 
 _log = logging.getLogger("woodpecker.logstore")
@@ -141,17 +140,7 @@ class NodeSession:
             started_at_ms=self._runtime.now_us() // 1000,
             beat_ms=int(self._beat_ms),
         )
-        until_ms = self._runtime.monotonic_ms() + REGISTER_TIMEOUT_MS
-        attempt = 0
-        while True:
-            try:
-                if await self._try_register(mine):
-                    break
-            except (Unavailable, OutcomeUnknown):
-                if self._runtime.monotonic_ms() >= until_ms:
-                    raise
-            attempt += 1
-            await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+        self._adopt(await self._records.change(self._node, partial(self._registered, mine)))
         self._on_state(self.record.state)
         return self.record.state
 
@@ -195,26 +184,18 @@ class NodeSession:
             f"that is running at {seen.record.address}; give each node a name of its own"
         )
 
-    async def _try_register(self, mine: NodeRecord) -> bool:
-        """Read, then write over what was read; False: somebody else wrote meanwhile."""
-        seen = await self._records.load(self._node)
-        if seen is not None and seen.record.token == self._token:
-            self._adopt(seen)  # an earlier try came through
-            return True
-        if seen is not None and seen.record.boot >= mine.boot:
+    def _registered(self, mine: NodeRecord, found: NodeRecord | None) -> NodeRecord:
+        """The record once this process has registered over ``found``. Raises: Conflict."""
+        if found is not None and found.token == self._token:
+            return found  # an earlier try came through
+        if found is not None and found.boot >= mine.boot:
             raise Conflict(
-                f"node {self._node!r} was started a second time meanwhile (boot {seen.record.boot}, at "
-                f"{seen.record.address}): this process, boot {mine.boot}, stops"
+                f"node {self._node!r} was started a second time meanwhile (boot {found.boot}, at "
+                f"{found.address}): this process, boot {mine.boot}, stops"
             )
-        if seen is not None:
-            mine = replace(mine, state=seen.record.state, beat=seen.record.beat)
-        full = beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
-        try:
-            version = await self._records.put(full, expect=None if seen is None else seen.version)
-        except Conflict:
-            return False
-        self._adopt(StoredNode(record=full, version=version))
-        return True
+        if found is not None:
+            mine = replace(mine, state=found.state, beat=found.beat)
+        return beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
 
     def _adopt(self, seen: StoredNode) -> None:
         self._record, self._version = seen.record, seen.version

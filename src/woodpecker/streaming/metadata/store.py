@@ -1,9 +1,6 @@
-"""The typed view of the service's records, and the one loop that changes them.
+"""The typed view of the service's records.
 
-Every change is a compare-and-swap, decided by effect: ``decide`` is shown the record as it is and gives it
-as it should be. When the answer to a CAS is lost, the identical bytes are sent again under the same
-condition; once the version has moved, ``decide`` is shown the new state, and must recognise in it what it
-wanted [L6].
+Every change is a compare-and-swap (``metadata/cas.py``), decided by its effect [L6].
 """
 
 from __future__ import annotations
@@ -13,21 +10,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import (
-    Conflict,
     Corrupt,
     InvalidRequest,
-    OutcomeUnknown,
-    Unavailable,
     WoodpeckerError,
 )
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.codec.records import Key, Table
 
-CHANGE_TIMEOUT_MS = 30_000
 PAGE_COUNT = 1000
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -70,14 +63,12 @@ class StreamRecords:
         record = records.decode(found.value, key.type, where=self._where(key.path))
         return Seen(record=record, version=found.version)
 
-    async def put(
-        self, key: Key[R], record: R, *, expect: str | None, nonce: str | None = None
-    ) -> str:
-        """Write under a condition, once; the new version. ``nonce``: of the write that this repeats.
+    async def put(self, key: Key[R], record: R, *, expect: str | None) -> str:
+        """Write under a condition, once; the new version.
 
         Raises: Conflict, OutcomeUnknown, Unavailable: as ``MetadataStore.put``.
         """
-        data = records.encode(record, nonce=nonce or self._runtime.token())
+        data = records.encode(record, nonce=self._runtime.token())
         return await self.store.put(key.path, data, expect=expect)
 
     async def announced(self, path: str) -> str:
@@ -123,7 +114,30 @@ class StreamRecords:
             InvalidRequest: as ``load``.
         Cancellation: the change may still take effect.
         """
-        return await _Change(self, key, decide, seen, self._runtime, timeout_ms).run()
+
+        async def read() -> tuple[R | None, str | None]:
+            found = await self.load(key)
+            return found.record, found.version
+
+        def write_over(found: R | None) -> Write[R | None] | None:
+            wanted = decide(found)
+            if wanted == found:
+                return None
+            return Write(wanted, records.encode(wanted, nonce=self._runtime.token()))
+
+        record, version = await Swap(
+            store=self.store,
+            runtime=self._runtime,
+            key=key.path,
+            read=read,
+            decide=write_over,
+            what=key.path,
+            seen=None if seen is None else (seen.record, seen.version),
+            timeout_ms=timeout_ms,
+        ).run()
+        assert record is not None
+        assert version is not None
+        return Stored(record=record, version=version)
 
     async def page(
         self, table: Table[R], *, prefix: str = "", start_after: str = "", limit: int = PAGE_COUNT
@@ -170,71 +184,3 @@ class StreamRecords:
         if where not in self._unreadable:
             self._unreadable.add(where)
             _log.error("a %s is left out: %s", table.what, error)
-
-
-class _Change(Generic[R]):
-    """One change on its way into its record."""
-
-    def __init__(
-        self,
-        records_: StreamRecords,
-        key: Key[R],
-        decide: Callable[[R | None], R],
-        seen: Seen[R] | None,
-        runtime: Runtime,
-        timeout_ms: int,
-    ) -> None:
-        self._records = records_
-        self._key = key
-        self._decide = decide
-        self._seen = seen  # for the first attempt
-        self._runtime = runtime
-        self._deadline_ms = runtime.monotonic_ms() + timeout_ms
-        # sent, no answer: what, under which version, the nonce of the write
-        self._doubt: tuple[R, str | None, str] | None = None
-        self._is_unknown = False  # what was sent last may have taken effect, or may still
-
-    async def run(self) -> Stored[R]:
-        attempt = 0
-        while True:
-            try:
-                done = await self._attempt()
-            except (Unavailable, OutcomeUnknown) as error:
-                attempt += 1
-                await self._pause(attempt, error)
-                continue
-            if done is not None:
-                return done
-
-    async def _attempt(self) -> Stored[R] | None:
-        """Read, decide, write; None: the version moved, read again."""
-        seen, self._seen = self._seen or await self._records.load(self._key), None
-        if self._doubt is None or self._doubt[1] != seen.version:
-            self._is_unknown = False  # decided by what is there now
-            wanted = self._decide(seen.record)
-            if wanted == seen.record and seen.version is not None:
-                return Stored(record=wanted, version=seen.version)
-            self._doubt = (wanted, seen.version, self._runtime.token())
-        wanted, expect, nonce = self._doubt
-        try:
-            version = await self._records.put(self._key, wanted, expect=expect, nonce=nonce)
-        except Conflict:
-            return None
-        except OutcomeUnknown:
-            self._is_unknown = True
-            raise
-        except Unavailable:
-            if not self._is_unknown:
-                self._doubt = None  # nothing was sent that could still land: decide anew
-            raise
-        return Stored(record=wanted, version=version)
-
-    async def _pause(self, attempt: int, error: WoodpeckerError) -> None:
-        if self._runtime.monotonic_ms() >= self._deadline_ms:
-            if self._is_unknown:
-                raise OutcomeUnknown(
-                    f"{self._key.path}: a change was sent to {self._records.store.url} and not "
-                    f"answered: {error}"
-                ) from error
-            raise error
-        await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))

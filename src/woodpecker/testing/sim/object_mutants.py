@@ -17,8 +17,8 @@ from woodpecker.core import object_append as rules
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.object_append import Acknowledge, Create, Found, Pipeline
-from woodpecker.errors import AlreadyExists, Conflict, Fenced, OutcomeUnknown
-from woodpecker.metadata import catalog
+from woodpecker.errors import AlreadyExists, Fenced
+from woodpecker.metadata import cas, catalog
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.object import store as object_kind
 from woodpecker.segments.object.reader import ObjectSource
@@ -241,18 +241,15 @@ def epoch_not_raised() -> Patches:
 
 @mutant("a version that moved means: read again, not: fenced", "object")
 def conflict_means_fenced() -> Patches:
-    async def write(self: Any, after: Manifest, data: bytes, version: str | None) -> Any:
-        self._sent = True
-        try:
-            await self._catalog.store.put(keys.manifest(self._name), data, expect=version)
-        except Conflict:
-            raise Fenced(f"{self._name}: somebody else changed it", outcome="unknown") from None
-        except OutcomeUnknown:
-            self._is_unknown = True
-            raise
-        return after
+    send = cas.Swap._send
 
-    return [(catalog._Change, "_write", write)]
+    async def fenced(self: Any, write: Any, expect: str | None) -> Any:
+        done = await send(self, write, expect)
+        if done is None and isinstance(write.state, Manifest):
+            raise Fenced(f"{self.what}: somebody else changed it", outcome="unknown")
+        return done
+
+    return [(cas.Swap, "_send", fenced)]
 
 
 @mutant("after a lost answer the effect in the state read back decides", "object")
