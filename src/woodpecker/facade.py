@@ -36,7 +36,9 @@ def mirror(
     """The blocking form of a method whose result needs no wrapping."""
 
     def call(self: Facade[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._portal.call(method(self._inner, *args, **kwargs))
+        # Look the method up by name, because a subclass may override it.
+        bound: Callable[P, Coroutine[Any, Any, T]] = getattr(self._inner, method.__name__)
+        return self._portal.call(bound(*args, **kwargs))
 
     functools.update_wrapper(call, method)
     return call

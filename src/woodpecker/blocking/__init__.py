@@ -331,6 +331,11 @@ class LogWriter(Handle):
     end_log = mirror(writer_module.LogWriter.end_log)
 
     @property
+    def name(self) -> str:
+        """The name of its log."""
+        return self._inner.name
+
+    @property
     def next_seq(self) -> int:
         """The seq that the next entry put in will get."""
         return self._inner.next_seq

@@ -247,6 +247,21 @@ class Channel(Shown):
         """How many there were when it was opened."""
         return self._inner.partitions
 
+    @property
+    def retention_age_s(self) -> int | None:
+        """How long messages are kept; None means without limit."""
+        return self._inner.retention_age_s
+
+    @property
+    def vcid(self) -> int:
+        """Its number, which is never used again."""
+        return self._inner.vcid
+
+    @property
+    def pchannel(self) -> str:
+        """The log that it shares with other channels."""
+        return self._inner.pchannel
+
     def partition(self, number: int) -> Channel:
         """One of them, as a channel."""
         return Channel(self._inner.partition(number), self._portal)
@@ -326,6 +341,11 @@ class Producer(Shown, Handle):
         self._inner = inner
         self._portal = portal
         self._inbox = Inbox(portal)
+
+    @property
+    def name(self) -> str | None:
+        """Its name, if it was given one."""
+        return self._inner.name
 
     def open(self) -> Self:
         """Get a session; called by ``with``. Idempotent."""

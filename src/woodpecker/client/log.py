@@ -16,6 +16,7 @@ from woodpecker.core.manifest import Claim, Manifest
 from woodpecker.core.options import make_options
 from woodpecker.core.service_logs import check_free
 from woodpecker.errors import Closed, InvalidRequest, LogEnded, NotFound
+from woodpecker.runtime.opening import Opening
 
 Start = int | str | datetime | Cursor
 End = int | str | datetime | None
@@ -38,10 +39,12 @@ class Log:
 
     # --- writing ---
 
-    async def open_writer(
+    def open_writer(
         self, *, producer: str | None = None, claim: tuple[int, str] | None = None
-    ) -> LogWriter:
+    ) -> Opening[LogWriter]:
         """Take the log over and return its one writer; any other writer is fenced.
+
+        Await the result, or use it in ``async with``, which also closes the writer.
 
         Args:
             producer: open a producer session of this id too, for exactly-once batches.
@@ -53,6 +56,9 @@ class Log:
             file can only be fenced on its own host. Corrupt: damaged; see ``verify``.
         Cancellation: the old writer may be fenced already; nothing acknowledged is lost.
         """
+        return Opening(self._open_writer(producer, claim))
+
+    async def _open_writer(self, producer: str | None, claim: tuple[int, str] | None) -> LogWriter:
         self._check_writable()
         wanted = None if claim is None else Claim(number=claim[0], holder=claim[1])
         taken = await takeover.take_over(self._env, self.name, claim=wanted, log_id=self.log_id)

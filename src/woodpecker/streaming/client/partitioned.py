@@ -55,6 +55,9 @@ class PartitionedProducer(Producer):
         self._at = int(env.runtime.random() * len(parts))
         self._sent_bytes = 0  # there
 
+    def __repr__(self) -> str:
+        return f"<Producer of channel {self._channel!r} with {len(self._parts)} partitions>"
+
     @property
     def session(self) -> Session:
         """Of the first partition. Raises: Closed."""
@@ -248,6 +251,9 @@ class PartitionedSubscription(Subscription):
         self._channel = channel
         self._parts = parts
         self._merge: Merge[Message] = Merge(env.runtime, parts)
+
+    def __repr__(self) -> str:
+        return f"<Subscription {self.name!r} of channel {self._channel!r}, {len(self._parts)} partitions>"
 
     async def open(self) -> Self:
         """See ``Subscription``."""
