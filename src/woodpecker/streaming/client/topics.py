@@ -22,6 +22,15 @@ from woodpecker.kafka.ports import PartitionInfo, Reason, Refused, Topic
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
+from woodpecker.streaming.core.topic_attributes import (
+    PREFIX,
+    RETENTION,
+    Attributes,
+    age_of,
+    needs_repair,
+    repaired,
+    settings_of,
+)
 from woodpecker.streaming.requests import (
     ChangeChannel,
     Channel,
@@ -35,9 +44,7 @@ from woodpecker.streaming.requests import (
 )
 
 ANSWER_MS = 15_000  # clients of Kafka give up after 30 s
-RETENTION = "retention.ms"
 OWN_LOG = "woodpecker.own.log"  # true: each partition has a log for itself; only when it is created
-SETTING = "kafka."  # attributes whose names begin so are settings of the topic
 MOST_REMEMBERED = 100_000
 LOOK_MS = 50.0
 
@@ -91,13 +98,14 @@ class ChannelTopics:
         if not _NAME.fullmatch(name):
             text = f"{name!r}: a topic's name here begins with a letter, a digit or _"
             raise Refused(Reason.BAD_NAME, text)
+        attributes, age_s = repaired(_attributes(settings), _age_s(settings.get(RETENTION)) or None)
         request = CreateChannel(
             name=name,
             request=self._env.runtime.token(),
             partitions=partitions,
             own_log=settings.get(OWN_LOG, "").lower() == "true",
-            retention_age_s=_age_s(settings.get(RETENTION)) or None,
-            attributes=_attributes(settings),
+            retention_age_s=age_s,
+            attributes=attributes,
         )
         made = await self._ask(request, f"create topic {name!r}", changes=True)
         return await self._served(made)
@@ -119,9 +127,15 @@ class ChannelTopics:
             name=name,
             retention_age_s=_age_s(settings[RETENTION]) if RETENTION in settings else None,
             attributes=_attributes(given),
-            without=tuple(SETTING + key for key in settings if key not in given),
+            without=tuple(PREFIX + key for key in settings if key not in given),
         )
-        return await self._served(await self._ask(request, f"change topic {name!r}"))
+        head = await self._ask(request, f"change topic {name!r}")
+        if needs_repair(head.attributes, head.retention_age_s):
+            # During an upgrade the coordinator may be too old to know the rule.
+            attributes, _ = repaired(head.attributes, head.retention_age_s)
+            request = ChangeChannel(name=name, retention_age_s=0, attributes=attributes)
+            head = await self._ask(request, f"change topic {name!r}")
+        return await self._served(head)
 
     # --- inside ---
 
@@ -148,13 +162,7 @@ class ChannelTopics:
         return known[: head.partitions - 1]
 
     def _topic(self, head: Channel, parts: Sequence[Channel]) -> Topic:
-        settings = {
-            name.removeprefix(SETTING): value
-            for name, value in head.attributes
-            if name.startswith(SETTING)
-        }
-        if head.retention_age_s is not None:
-            settings[RETENTION] = str(head.retention_age_s * 1000)
+        settings = settings_of(head.attributes, head.retention_age_s)
         partitions = (self._partition(at, one) for at, one in enumerate((head, *parts)))
         return Topic(name=head.name, partitions=tuple(partitions), settings=settings)
 
@@ -181,22 +189,17 @@ class ChannelTopics:
             await runtime.sleep_ms(LOOK_MS)
 
 
-def _attributes(settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    return tuple((SETTING + name, value) for name, value in settings.items() if name != RETENTION)
+def _attributes(settings: Mapping[str, str]) -> Attributes:
+    return tuple((PREFIX + name, value) for name, value in settings.items())
 
 
 def _age_s(retention_ms: str | None) -> int:
     """0: for ever. Raises: Refused: BAD_CONFIG."""
-    if retention_ms is None:
-        return 0
     try:
-        value = int(retention_ms)
+        return 0 if retention_ms is None else age_of(retention_ms) or 0
     except ValueError:
-        value = -2
-    if value < -1:
         text = f"{RETENTION}={retention_ms}: milliseconds, or -1 for ever"
-        raise Refused(Reason.BAD_CONFIG, text)
-    return 0 if value == -1 else max(1, -(-value // 1000))
+        raise Refused(Reason.BAD_CONFIG, text) from None
 
 
 _REASONS: tuple[tuple[type[WoodpeckerError], Reason], ...] = (

@@ -19,6 +19,7 @@ from typing import TypeVar
 
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
+from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.means import Means
 from woodpecker.streaming.coordinator.owners import Owners
@@ -27,6 +28,7 @@ from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
@@ -86,6 +88,8 @@ class ChannelDesk:
             self._delete_partition,
             self._placing.spread,
         )
+        self._changes = Changes(means.records, owners, self._partitions)
+        self._to_repair: dict[str, None] = {}
 
     @property
     def counts(self) -> Mapping[str, int]:
@@ -133,6 +137,8 @@ class ChannelDesk:
             Unavailable: nothing was done.
         """
         _check_retention(request)
+        attributes, age_s = repaired(request.attributes, request.retention_age_s)
+        request = replace(request, attributes=attributes, retention_age_s=age_s)
         if request.partitions != 1 or request.own_log or request.name.startswith("_"):
             await self._check_level()
             await self._partitions.check(request.name, request.partitions)
@@ -213,9 +219,9 @@ class ChannelDesk:
             await self._finish(request.name, seen)
             seen = await self._records.load(key)
         if seen.record is None:
-            raise _no_channel(request.name)
+            raise no_channel(request.name)
         if seen.record.topic and seen.record.state is Life.ACTIVE:
-            raise _is_partition(seen.record)
+            raise is_partition(seen.record)
         if request.request and seen.record.deletion == request.request:
             await self._finish(request.name, seen)  # a repeat; what there is now is another one
             return Done()
@@ -250,55 +256,8 @@ class ChannelDesk:
 
         Raises: Refused: NOT_FOUND, INVALID, EXISTS; UNKNOWN: some of it was done. Unavailable.
         """
-        key = VCHANNELS.key(request.name)
-        record = (await self._records.load(key)).record
-        if record is None or record.state is not Life.ACTIVE:
-            raise _no_channel(request.name)
-        if record.topic:
-            raise _is_partition(record)
         await self._check_level()
-        count = record.partitions if request.partitions is None else request.partitions
-        if count < record.partitions:
-            text = (
-                f"channel {record.name!r} has {record.partitions} partitions; it can only get more"
-            )
-            raise _refused(Class.INVALID, text)
-        if count > record.partitions:
-            await self._partitions.check(record.name, count)
-            await self._partitions.make(record, record.partitions, count)
-        if request.retention_age_s is not None:
-            for one in [record, *await self._partitions.of(record)]:
-                await self._keep(one, request.retention_age_s or None)
-        vcid = record.vcid
-
-        def decide(before: VchannelRecord | None) -> VchannelRecord:
-            if before is None or before.vcid != vcid or before.state is not Life.ACTIVE:
-                raise _no_channel(request.name)
-            attributes = dict(before.attributes) | dict(request.attributes)
-            kept = tuple(pair for pair in attributes.items() if pair[0] not in request.without)
-            return replace(before, partitions=max(before.partitions, count), attributes=kept)
-
-        return _told((await self._records.change(key, decide)).record)
-
-    async def _keep(self, record: VchannelRecord, age_s: int | None) -> None:
-        """Let it keep messages for so long: first in its log, where it counts."""
-
-        def make(term: int) -> AppendControl:
-            return AppendControl(
-                pchannel=record.pchannel,
-                term=term,
-                kind="vc-keep",
-                vcid=record.vcid,
-                retention_age_s=age_s,
-            )
-
-        def decide(before: VchannelRecord | None) -> VchannelRecord:
-            if before is None or before.vcid != record.vcid:
-                raise _no_channel(record.name)
-            return replace(before, retention_age_s=age_s)
-
-        await self._owners.call(record.pchannel, make)
-        await self._records.change(VCHANNELS.key(record.name), decide)
+        return _told(await self._changes.apply(request))
 
     # --- finishing ---
 
@@ -391,6 +350,8 @@ class ChannelDesk:
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
                 for name in list(self._unfinished):
                     self._jobs.start(f"finish channel {name}", self._finish_again(name))
+                for name in list(self._to_repair):
+                    self._jobs.start(f"repair channel {name}", self._repair(name))
         finally:
             await self._jobs.stop()
             await self._partitions.stop()
@@ -406,6 +367,8 @@ class ChannelDesk:
                         counts[item.record.pchannel] += 1
                     if item.record.state in (Life.CREATING, Life.DELETING):
                         self._unfinished[item.record.name] = None
+                    if needs_repair(item.record.attributes, item.record.retention_age_s):
+                        self._to_repair[item.record.name] = None
                 start_after = page[-1].record.name
                 await self._runtime.sleep_ms(0)  # a store in memory gives nobody else a turn
         except WoodpeckerError as error:
@@ -416,6 +379,13 @@ class ChannelDesk:
 
     async def _finish_again(self, name: str) -> None:
         await self._finish(name, await self._records.load(VCHANNELS.key(name)))
+
+    async def _repair(self, name: str) -> None:
+        """Take the retention age from a compacted topic that an older version stored [C37]."""
+        record = (await self._records.load(VCHANNELS.key(name))).record
+        if record is not None and record.state in (Life.CREATING, Life.ACTIVE):
+            await self._changes.apply(ChangeChannel(name=name))
+        del self._to_repair[name]
 
 
 class _Vcids:
@@ -477,16 +447,6 @@ def _told(record: VchannelRecord) -> Channel:
         epoch=record.epoch,
         own_log=record.own_log,
     )
-
-
-def _no_channel(name: str) -> Refused:
-    text = f"there is no channel {name!r}; `woodpecker channel list` shows those there are"
-    return _refused(Class.NOT_FOUND, text)
-
-
-def _is_partition(record: VchannelRecord) -> Refused:
-    text = f"channel {record.name!r} is a partition of {record.topic!r}: name that one"
-    return _refused(Class.INVALID, text)
 
 
 def _refused(kind: Class, message: str, *, after_ms: int = 0) -> Refused:

@@ -97,6 +97,8 @@ async def append_control(life: Life, request: requests.AppendControl) -> request
         if judged.needs_proof:  # what is not here may be at a newer owner
             await life.prove()
         raise Refused(judged.refusal)
+    if request.kind == "vc-keep":
+        life.reconfigured[request.vcid] = life.reconfigured.get(request.vcid, 0) + 1
     if isinstance(judged, Written):
         place = judged.place
         await life.settled()

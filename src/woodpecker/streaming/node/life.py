@@ -130,6 +130,7 @@ class Life:
         self.consumers = 0  # of all streams, also those that are about to begin
         self.reading = 0  # those of them that read the log
         self.written_bytes = 0  # acknowledged since the life began
+        self.reconfigured: dict[int, int] = {}  # how often each vcid's settings may have changed
         self._first_steps = IdleSteps(step_us=settings.tick_step_us, most_us=settings.tick_ahead_us)
         self._steps = self._first_steps
         self._streams: dict[int, Connected] = {}

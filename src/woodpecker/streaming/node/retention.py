@@ -10,9 +10,10 @@ import logging
 
 from woodpecker import Cursor
 from woodpecker.errors import Conflict
-from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.codec.records import CHECKPOINTS, VCHANNELS
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, trim_point
+from woodpecker.streaming.core.topic_attributes import is_compact_only
 from woodpecker.streaming.node.cursors import vcid_of
 from woodpecker.streaming.node.life import Life
 from woodpecker.streaming.node.starts import low_at, seq_at
@@ -29,6 +30,7 @@ class Retention:
         self._life = life
         self._next_ms = life.runtime.monotonic_ms() + EVERY_MS
         self._done_at = -1  # the tail when there was nothing left to expire
+        self._may_expire: set[int] = set()  # vcids whose cleanup policy was checked
 
     def is_due(self) -> bool:
         """Whether it is time to look, and anything may go at all."""
@@ -43,7 +45,7 @@ class Retention:
         """Trim what may go. Raises: Refused, WoodpeckerError: not now."""
         life, acked = self._life, self._life.line.acked
         most = self._kept_from(acked)
-        if most <= life.earliest:
+        if most <= life.earliest or not await self._ages_are_valid():
             return
         found = (await life.tools.records.load(CHECKPOINTS.key(life.log.log_id))).record
         kept = self._kept_from(await self._aged(acked))
@@ -73,6 +75,22 @@ class Retention:
         if not ages:
             return acked
         return await seq_at(self._life, self._life.line.clock_us - max(ages) * 1_000_000)
+
+    async def _ages_are_valid(self) -> bool:
+        """False while a compacted topic has an age that the coordinator must still remove [C37]."""
+        records = self._life.tools.records
+        channels = dict(self._life.line.fold.vchannels)
+        self._may_expire.intersection_update(channels)
+        for vcid, channel in channels.items():
+            if channel.retention_age_s is None or vcid in self._may_expire:
+                continue
+            record = (await records.load(VCHANNELS.key(channel.name))).record
+            if record is not None and record.topic:
+                record = (await records.load(VCHANNELS.key(record.topic))).record
+            if record is not None and is_compact_only(record.attributes):
+                return False
+            self._may_expire.add(vcid)
+        return True
 
     async def _trim(self, point: int) -> None:
         life = self._life

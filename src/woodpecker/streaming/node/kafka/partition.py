@@ -11,6 +11,8 @@ from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Reason, Refuse
 from woodpecker.kafka.records import unpack
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.facts import Cut
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.topic_attributes import is_compact_only
 from woodpecker.streaming.node.kafka.fetching import Fetching, Found
 from woodpecker.streaming.node.kafka.places import Places
 from woodpecker.streaming.node.kafka.producing import Producing
@@ -38,6 +40,18 @@ class LedPartition:
         self._producing = producing
         self._fetching = Fetching(life, self._view, epoch_base)
         self._places = Places(life, vcid, self._fetching)
+        self._configured = -1
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether it has the topic's settings, and no change was announced since they were read."""
+        return self._configured == self._life.reconfigured.get(self.vcid, 0)
+
+    def configure(self, topic: VchannelRecord, announced: int) -> None:
+        """Apply the topic's settings, which were read after so many changes were announced."""
+        if announced >= self._configured:
+            self._configured = announced
+            self._places.ignores_age = is_compact_only(topic.attributes)
 
     @property
     def end(self) -> int:

@@ -28,6 +28,7 @@ class _Led:
         self.life = life
         self.producing = Producing(life)
         self.partitions: dict[int, LedPartition] = {}
+        self.topics: dict[str, tuple[VchannelRecord, int]] = {}  # and the tail when each was read
         life.runtime.spawn(self._watch(), f"Kafka's readers of {life.name}")
         self._older = life.runtime.spawn(count_older(life), f"older offsets of {life.name}")
 
@@ -59,7 +60,7 @@ class LedPartitions:
         known = self._known.get((topic, index))
         if known is not None:
             found = self._find(known)
-            if found is not None:
+            if found is not None and found.is_configured:
                 return found
         try:
             record = await self._record(topic, index)
@@ -67,11 +68,28 @@ class LedPartitions:
             if len(self._known) >= MOST_KNOWN:
                 self._known.clear()
             self._known[topic, index] = known
-            return self._find(known) or await self._made(known)
+            partition = self._find(known) or await self._made(known)
+            await self._configure(partition, topic, self._led[known.pchannel])
+            return partition
         except refusals.Refused as error:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
             raise refused_by(error) from error
+
+    async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
+        """Give a partition the settings of its topic. Raises: Refused: GONE. Unavailable."""
+        fold = led.life.line.fold
+        # Counting first means that a change during the read leads to another read.
+        announced = led.life.reconfigured.get(partition.vcid, 0)
+        record, read_at = led.topics.get(topic, (None, 0))
+        # Partitions share one read, unless it may be older than the partition or its last change.
+        if record is None or announced or read_at <= fold.vchannels[partition.vcid].seq:
+            read_at = fold.next_seq
+            record = await self._record(topic, 0)
+            if len(led.topics) >= MOST_KNOWN:
+                led.topics.clear()
+            led.topics[topic] = record, read_at
+        partition.configure(record, announced)
 
     def _find(self, known: _Known) -> LedPartition | None:
         """Without a wait; None: it has to be looked for."""

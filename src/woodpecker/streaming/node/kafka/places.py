@@ -13,9 +13,14 @@ LOOK_MS = 10_000.0  # age moves the start by so much at least
 
 
 class Places:
-    """See the module. One event loop."""
+    """See the module. One event loop.
+
+    Attributes:
+        ignores_age: the topic is compacted, so an age that is still in the log hides nothing [C37].
+    """
 
     def __init__(self, life: Life, vcid: int, fetching: Fetching) -> None:
+        self.ignores_age = False
         self._life = life
         self._vcid = vcid
         self._fetching = fetching
@@ -34,8 +39,11 @@ class Places:
         channel, offsets = fold.vchannels.get(self._vcid), fold.offsets.get(self._vcid)
         if channel is None or offsets is None:
             raise Refused(gone(self._vcid))
-        if channel.retention_age_s is not None:
+        if channel.retention_age_s is not None and not self.ignores_age:
             await self._look_at_age()
+        elif self._aged:
+            # What the age has hidden is shown again, so the cached start is too late.
+            self._start, self._aged, self._aged_ms = (-1, 0), 0, -LOOK_MS
         seq = max(self._life.earliest, channel.trim_before, self._aged)
         if seq <= channel.seq >= fold.counted_from:
             return offsets.start

@@ -1,0 +1,141 @@
+"""Changes to a channel that exists: more partitions, another retention age, other attributes.
+
+The record of the first partition is written last. A change that is interrupted therefore looks as
+if it had not begun, and repeating it finishes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+from weakref import WeakValueDictionary
+
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.coordinator.partitions import Partitions
+from woodpecker.streaming.core import topic_attributes
+from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import AppendControl, ChangeChannel
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Changes:
+    """Carries out the changes of each channel one after the other."""
+
+    def __init__(self, records: StreamRecords, owners: Owners, partitions: Partitions) -> None:
+        self._records = records
+        self._owners = owners
+        self._partitions = partitions
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def apply(self, request: ChangeChannel) -> VchannelRecord:
+        """Change the channel, and repair a retention age that it must not have [C37].
+
+        Raises: Refused: NOT_FOUND, INVALID, EXISTS; UNKNOWN: some of it was done. Unavailable.
+        """
+        async with self._turns.setdefault(request.name, asyncio.Lock()):
+            return await self._apply(request)
+
+    async def _apply(self, request: ChangeChannel) -> VchannelRecord:
+        key = VCHANNELS.key(request.name)
+        record = (await self._records.load(key)).record
+        if record is None or record.state is not Life.ACTIVE:
+            raise no_channel(request.name)
+        if record.topic:
+            raise is_partition(record)
+        _, age_s = _changed(record, request)
+        count = await self._grow(record, request.partitions)
+        if request.retention_age_s is not None or age_s != record.retention_age_s:
+            for partition in await self._partitions.of(record):
+                await self._keep(partition, age_s)
+            await self._tell_leader(record, age_s)
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
+                raise no_channel(request.name)
+            return replace(
+                before,
+                partitions=max(before.partitions, count),
+                attributes=_changed(before, request)[0],
+                retention_age_s=age_s,
+            )
+
+        after = (await self._records.change(key, decide)).record
+        if topic_attributes.needs_repair(record.attributes, record.retention_age_s) and not age_s:
+            _log.warning(
+                "topic %r has cleanup.policy=compact, so its retention.ms no longer deletes "
+                "anything; set cleanup.policy=compact,delete if its messages should expire",
+                record.name,
+            )
+        names = (*dict(request.attributes), *request.without)
+        if any(name.startswith(topic_attributes.PREFIX) for name in names):
+            # Leaders cache the settings of a topic, and read them again when they are told an age.
+            for partition in [after, *await self._partitions.of(after)]:
+                await self._tell_leader(partition, partition.retention_age_s)
+        return after
+
+    async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:
+        """Create the missing partitions, and return how many there are."""
+        count = record.partitions if wanted is None else wanted
+        if count < record.partitions:
+            text = (
+                f"channel {record.name!r} has {record.partitions} partitions; it can only get more"
+            )
+            raise Refused(Refusal(kind=Class.INVALID, message=text))
+        if count > record.partitions:
+            await self._partitions.check(record.name, count)
+            await self._partitions.make(record, record.partitions, count)
+        return count
+
+    async def _keep(self, record: VchannelRecord, age_s: int | None) -> None:
+        """Set the age of a partition: first in its log, where it takes effect."""
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != record.vcid:
+                raise no_channel(record.name)
+            return replace(before, retention_age_s=age_s)
+
+        await self._tell_leader(record, age_s)
+        await self._records.change(VCHANNELS.key(record.name), decide)
+
+    async def _tell_leader(self, record: VchannelRecord, age_s: int | None) -> None:
+        """The leader writes nothing if the partition has this age already."""
+
+        def make(term: int) -> AppendControl:
+            return AppendControl(
+                pchannel=record.pchannel,
+                term=term,
+                kind="vc-keep",
+                vcid=record.vcid,
+                retention_age_s=age_s,
+            )
+
+        await self._owners.call(record.pchannel, make)
+
+
+def _changed(
+    record: VchannelRecord, request: ChangeChannel
+) -> tuple[topic_attributes.Attributes, int | None]:
+    return topic_attributes.changed(
+        record.attributes,
+        record.retention_age_s,
+        given=request.attributes,
+        without=request.without,
+        new_age_s=request.retention_age_s,
+    )
+
+
+def no_channel(name: str) -> Refused:
+    """The refusal for a name that no channel has."""
+    text = f"there is no channel {name!r}; `woodpecker channel list` shows those there are"
+    return Refused(Refusal(kind=Class.NOT_FOUND, message=text))
+
+
+def is_partition(record: VchannelRecord) -> Refused:
+    """The refusal for a request that names a partition instead of its topic."""
+    text = f"channel {record.name!r} is a partition of {record.topic!r}: name that one"
+    return Refused(Refusal(kind=Class.INVALID, message=text))

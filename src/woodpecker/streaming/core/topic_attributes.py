@@ -1,0 +1,107 @@
+"""How the settings of a Kafka topic are stored, and which retention age follows from them.
+
+Each setting is an attribute ``kafka.<name>`` of the topic's first partition, exactly as it was
+given. The age that takes effect is a separate field, in the record and the log of each partition.
+
+[C37] A topic whose ``cleanup.policy`` is ``compact`` alone has no retention age. Age would delete
+the only value of a key, from which applications rebuild their state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+
+PREFIX = "kafka."
+RETENTION = "retention.ms"
+POLICY = "cleanup.policy"
+LONG_MAX = (1 << 63) - 1
+
+Attributes = tuple[tuple[str, str], ...]
+
+
+def age_of(retention_ms: str) -> int | None:
+    """The retention age in whole seconds, or None for no limit.
+
+    Raises:
+        ValueError: the text is not a number of milliseconds or -1.
+    """
+    value = int(retention_ms)
+    if value < -1:
+        raise ValueError(retention_ms)
+    return None if value == -1 else max(1, -(-min(value, LONG_MAX) // 1000))
+
+
+def is_compact_only(attributes: Iterable[tuple[str, str]]) -> bool:
+    """Whether the cleanup policy names ``compact`` but not ``delete``."""
+    policy = dict(attributes).get(PREFIX + POLICY, "")
+    words = {word.strip().lower() for word in policy.split(",")}
+    return "compact" in words and "delete" not in words
+
+
+def needs_repair(attributes: Attributes, age_s: int | None) -> bool:
+    """Whether a topic breaks C37, as those that release 81fc9c8 stored may."""
+    return age_s is not None and is_compact_only(attributes)
+
+
+def settings_of(attributes: Attributes, age_s: int | None) -> dict[str, str]:
+    """The settings that the topic was given, by Kafka's names."""
+    settings = {
+        name.removeprefix(PREFIX): value for name, value in attributes if name.startswith(PREFIX)
+    }
+    if age_s is None and is_compact_only(attributes):
+        return settings
+    # Older versions change the age without touching the attribute, so the age is what counts.
+    if _stored_age(settings.get(RETENTION)) != age_s:
+        settings.pop(RETENTION, None)
+        if age_s is not None:
+            settings[RETENTION] = str(min(age_s * 1000, LONG_MAX))
+    return settings
+
+
+def repaired(attributes: Attributes, age_s: int | None) -> tuple[Attributes, int | None]:
+    """The attributes and age that obey C37. An age that is turned off stays as a setting."""
+    if not needs_repair(attributes, age_s):
+        return attributes, age_s
+    retention_ms = settings_of(attributes, age_s)[RETENTION]
+    return tuple((dict(attributes) | {PREFIX + RETENTION: retention_ms}).items()), None
+
+
+def changed(
+    attributes: Attributes,
+    age_s: int | None,
+    *,
+    given: Attributes,
+    without: Collection[str],
+    new_age_s: int | None,
+) -> tuple[Attributes, int | None]:
+    """The attributes and age after a change. ``new_age_s`` is None to keep the age, 0 for no limit.
+
+    Raises:
+        Refused: INVALID: the change only sets an age, which the cleanup policy would ignore.
+    """
+    named = {*dict(given), *without}
+    after = {name: value for name, value in (*attributes, *given) if name not in without}
+    is_compact = is_compact_only(after.items())
+    if new_age_s is not None:
+        age_s = new_age_s or None
+        if age_s and is_compact and named.isdisjoint((PREFIX + RETENTION, PREFIX + POLICY)):
+            text = (
+                "this channel has cleanup.policy=compact, so age deletes nothing; to let messages "
+                f"expire, also set the attribute {PREFIX}{POLICY}=compact,delete"
+            )
+            raise Refused(Refusal(kind=Class.INVALID, message=text))
+        if PREFIX + RETENTION not in named:
+            after.pop(PREFIX + RETENTION, None)
+    elif age_s is None and is_compact_only(attributes) and not is_compact:
+        age_s = _stored_age(after.get(PREFIX + RETENTION))
+    return repaired(tuple(after.items()), age_s)
+
+
+def _stored_age(retention_ms: str | None) -> int | None:
+    """Attributes are free text, so a stored value may not be a number."""
+    try:
+        return None if retention_ms is None else age_of(retention_ms)
+    except ValueError:
+        return None

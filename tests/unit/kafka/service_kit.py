@@ -1,0 +1,228 @@
+"""A whole service on virtual time, and Kafka connections to it that need no socket."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+from woodpecker import app
+from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.records import Record, head_with, pack, read_head, unpack
+from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.session import Session
+from woodpecker.kafka.settings import DELETE, SET, TOPIC
+from woodpecker.kafka.tools import BrokerAddress, Tools
+from woodpecker.kafka.wire import records_api, topics_api
+from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.frames import SIZE, write_request
+from woodpecker.kafka.wire.tables import decode
+from woodpecker.streaming import Standalone, standalone
+from woodpecker.streaming.client.topics import ChannelTopics, ask_home
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import Quota
+from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.kafka.groups import LedGroups
+from woodpecker.streaming.node.kafka.partitions import LedPartitions
+from woodpecker.testing.virtual import VirtualRuntime
+
+API_OF = {api.request: api for api in APIS.values()}
+
+
+def batch(*values, time_ms=1_000):
+    return pack([Record(at, time_ms, b"k", one) for at, one in enumerate(values)], base_offset=0)
+
+
+def produce_request(topic, data, *, index=0, acks=-1):
+    parts = [records_api.ProducePartition(index=index, records=data)]
+    topics = [records_api.ProduceTopic(name=topic, partition_data=parts)]
+    return records_api.ProduceRequest(acks=acks, timeout_ms=30_000, topic_data=topics)
+
+
+class Wire(asyncio.Transport):
+    """The transport of one connection, and the client at its other end."""
+
+    def __init__(self, connection, name):
+        super().__init__({"peername": ("127.0.0.1", 1), "socket": self})
+        self.is_closed = False
+        self._connection, self._name = connection, name
+        self._answers = asyncio.StreamReader()
+        connection.connection_made(self)
+
+    def setsockopt(self, *_):
+        pass
+
+    def writelines(self, parts):
+        self._answers.feed_data(b"".join(parts))
+
+    def pause_reading(self):
+        pass
+
+    def resume_reading(self):
+        pass
+
+    def is_closing(self):
+        return self.is_closed
+
+    def close(self):
+        if not self.is_closed:
+            self.is_closed = True
+            self._answers.feed_eof()
+            asyncio.get_running_loop().call_soon(self._connection.connection_lost, None)
+
+    abort = close
+
+    def send(self, request, *, step=1 << 20):
+        """Sends a request in pieces of at most ``step`` bytes, without waiting for its answer."""
+        api = API_OF[type(request)]
+        rest = memoryview(write_request(api.key, api.last, 1, self._name, request))
+        while rest and not self.is_closed:
+            buffer = self._connection.get_buffer(-1)
+            size = min(len(buffer), len(rest), step)
+            buffer[:size], rest = rest[:size], rest[size:]
+            self._connection.buffer_updated(size)
+
+    async def answer(self, kind):
+        """The next answer, which is to a request of this type. Raises EOFError after a hang-up."""
+        (size,) = SIZE.unpack(await self._answers.readexactly(SIZE.size))
+        data = memoryview(await self._answers.readexactly(size))
+        return decode(API_OF[kind].response, API_OF[kind].last, data[4:])
+
+    async def ask(self, request):
+        self.send(request)
+        return await self.answer(type(request))
+
+    async def create(self, topic, settings=None, partitions=1, **more):
+        configs = [topics_api.TopicSetting(name=k, value=v) for k, v in (settings or {}).items()]
+        new = topics_api.NewTopic(
+            name=topic, num_partitions=partitions, replication_factor=1, configs=configs
+        )
+        return (await self.ask(topics_api.CreateTopicsRequest(topics=[new], **more))).topics[0]
+
+    async def alter(self, topic, settings, **more):
+        changes = [
+            topics_api.SettingChange(name=k, value=v, config_operation=DELETE if v is None else SET)
+            for k, v in settings.items()
+        ]
+        one = topics_api.ChangedResource(resource_type=TOPIC, resource_name=topic, configs=changes)
+        answer = await self.ask(topics_api.ChangeConfigsRequest(resources=[one], **more))
+        return answer.responses[0]
+
+    async def described(self, topic):
+        """The settings that were given to the topic, by name."""
+        one = topics_api.AskedResource(resource_type=TOPIC, resource_name=topic)
+        request = topics_api.DescribeConfigsRequest(resources=[one], include_documentation=True)
+        (result,) = (await self.ask(request)).results
+        return {one.name: one for one in result.configs if one.config_source == 1}
+
+    async def settings(self, topic):
+        return {name: one.value for name, one in (await self.described(topic)).items()}
+
+    async def produce(self, topic, data, index=0):
+        answer = await self.ask(produce_request(topic, data, index=index))
+        return answer.responses[0].partition_responses[0]
+
+    async def offset(self, topic, time_ms, index=0):
+        one = records_api.ListOffsetsPartition(partition_index=index, timestamp=time_ms)
+        topics = [records_api.ListOffsetsTopic(name=topic, partitions=[one])]
+        answer = await self.ask(records_api.ListOffsetsRequest(topics=topics))
+        return answer.topics[0].partitions[0]
+
+
+class Service:
+    """One life of a service on ``store``, with the broker that a member would run."""
+
+    cluster_id = "test"
+
+    def __init__(self, store, service, native):
+        self.native, self.runtime = native, store.environment.runtime
+        self.records = StreamRecords(store.environment.catalog.store, self.runtime)
+        self.node, env = service._member.node, native._env
+        ask = functools.partial(ask_home, env)
+        groups = LedGroups(self.node, self.records, env.routing.owner, ask)
+        self.server = KafkaServer(self.runtime)
+        self.tools = Tools(
+            session=Session(listener="", host=""),
+            runtime=self.runtime,
+            topics=ChannelTopics(env),
+            partitions=LedPartitions(self.node, self.records),
+            groups=groups,
+            coordinator=Coordinator(self.runtime, groups),
+            brokers=self,
+            guard=service._member.guard,
+        )
+
+    def all(self, listener):
+        return [BrokerAddress(number=1, node=standalone.NAME, host="localhost", port=9092)]
+
+    async def answers(self, node):
+        return True
+
+    def connect(self, name="test"):
+        return Wire(self.server._connect(""), name)
+
+    async def read(self, topic, index=0):
+        """Every record that a consumer gets from the start of the partition."""
+        partition = await self.tools.partitions.open(topic, index)
+        found, offset = [], await partition.start_offset()
+        while offset < partition.end:
+            for one in (await partition.fetch(offset, 1 << 20, 1_000)).batches:
+                assert one.base_offset == offset
+                data = head_with(one.base_offset, one.leader_epoch, one.data) + one.data[16:]
+                found += unpack(data)
+                offset += read_head(data).count
+        return found
+
+    async def values(self, topic, index=0):
+        return [record.value for record in await self.read(topic, index)]
+
+    async def store_attributes(self, topic, settings):
+        """Adds settings to the topic's record and does nothing else, as release 81fc9c8 did."""
+        added = {f"kafka.{name}": value for name, value in settings.items()}
+        await self.records.change(
+            VCHANNELS.key(topic),
+            lambda found: replace(
+                found, attributes=tuple((dict(found.attributes) | added).items())
+            ),
+        )
+
+    async def set_quota(self, names, **limits):
+        access = AccessRecords(self.records, self.runtime)
+        rules = await access.change(lambda old: users.with_quota(old, names, Quota(**limits)))
+        self.tools.guard.follow(rules)
+
+
+@asynccontextmanager
+async def service_on(store):
+    async with Standalone(store) as inner, inner.connect() as native:
+        service = Service(store, inner, native)
+        tools = service.tools
+        tools.groups.start()
+        tools.coordinator.start()
+        await service.server.serve(tools)
+        for turn in itertools.count():
+            owners = service.node.owners.values()
+            if sum(one.serving is not None for one in owners) >= standalone.PCHANNELS:
+                break
+            assert turn < 1_000, "the service did not start"
+            await service.runtime.sleep_ms(50)
+        try:
+            yield service
+        finally:
+            await service.server.close()
+            await tools.coordinator.close()
+            await tools.groups.close()
+
+
+def a_store():
+    return app.connect("memory://", runtime=VirtualRuntime(1), background=False)
+
+
+@asynccontextmanager
+async def a_service():
+    async with a_store() as store, service_on(store) as service:
+        yield service

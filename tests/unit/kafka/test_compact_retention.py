@@ -1,0 +1,150 @@
+"""With ``cleanup.policy=compact`` alone, age deletes nothing [C37]."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.requests import CreateChannel
+from woodpecker.testing.virtual import on_virtual_time
+
+COMPACT = {"cleanup.policy": "compact", "retention.ms": "2000"}
+
+
+async def fill(client, topic="t"):
+    for index in (0, 1):
+        assert not (await client.produce(topic, batch(b"old"), index)).error_code
+    await asyncio.sleep(15)
+
+
+async def values(service, topic="t"):
+    return [await service.values(topic, index) for index in (0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("policy", "kept"),
+    [
+        ("compact", [b"old"]),
+        (" compact, compact", [b"old"]),
+        ("compact,delete", []),
+        ("delete", []),
+    ],
+)
+@on_virtual_time
+async def test_age_deletes_only_if_the_policy_includes_delete(policy, kept):
+    async with a_service() as service:
+        client = service.connect()
+        settings = COMPACT | {"cleanup.policy": policy}
+        assert not (await client.create("t", settings, partitions=2)).error_code
+        await fill(client)
+        assert await values(service) == [kept, kept]
+        assert await client.settings("t") == settings
+
+
+@on_virtual_time
+async def test_a_change_of_policy_turns_retention_off_and_on_again():
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"retention.ms": "2000"}, partitions=2)
+        await fill(client)
+        assert await values(service) == [[], []]
+        assert not (await client.alter("t", {"cleanup.policy": "compact"})).error_code
+        assert await values(service) == [[b"old"], [b"old"]], "they were hidden, not yet deleted"
+        assert not (await client.alter("t", {"retention.ms": "1000"})).error_code
+        await asyncio.sleep(15)
+        assert await values(service) == [[b"old"], [b"old"]]
+        assert not (await client.alter("t", {"cleanup.policy": None})).error_code
+        await asyncio.sleep(15)
+        assert await values(service) == [[], []]
+        assert await client.settings("t") == {"retention.ms": "1000"}
+
+
+async def store_as_the_release_did(service):
+    """A topic that has ``compact`` in its record and a retention age in its record and logs."""
+    await service.native.create_channel("t", retention_age_s=2, partitions=2, own_log=True)
+    await fill(service.connect())
+    await service.store_attributes("t", {"cleanup.policy": "compact"})
+
+
+@on_virtual_time
+async def test_a_topic_stored_with_both_settings_is_repaired_after_an_upgrade():
+    async with a_store() as store:
+        async with service_on(store) as service:
+            await store_as_the_release_did(service)
+        async with service_on(store) as service:
+            await asyncio.sleep(5)
+            assert await values(service) == [[b"old"], [b"old"]]
+            assert await service.connect().settings("t") == COMPACT
+            assert (await service.native.open_channel("t")).retention_age_s is None
+            lives = [owner.serving for owner in service.node.owners.values()]
+            channels = [one for life in lives for one in life.line.fold.vchannels.values()]
+            assert [one.retention_age_s for one in channels] == [None, None]
+
+
+@on_virtual_time
+async def test_nothing_is_hidden_or_trimmed_before_the_repair():
+    """The coordinator may be slow to find the topic, or still be of the older version."""
+    async with a_service() as service:
+        await store_as_the_release_did(service)
+        await service.native.create_channel("plain", retention_age_s=2, own_log=True)
+        client = service.connect()
+        for _ in range(3):
+            for topic, index in ("t", 0), ("t", 1), ("plain", 0):
+                await client.produce(topic, batch(b"new"), index)
+            await asyncio.sleep(62)
+        trimmed = {
+            channel.name: owner.serving.earliest > 0
+            for owner in service.node.owners.values()
+            for channel in owner.serving.line.fold.vchannels.values()
+        }
+        assert trimmed == {"t": False, "t:1": False, "plain": True}
+        # A broker of the new version has not seen the topic before.
+        service.tools.partitions._led.clear()
+        assert await values(service) == [[b"old", b"new", b"new", b"new"]] * 2
+
+
+@on_virtual_time
+async def test_the_coordinator_corrects_what_an_older_broker_asks_for():
+    async with a_service() as service:
+        attributes = (("kafka.cleanup.policy", "compact"),)
+        request = CreateChannel(
+            name="t", request="r", retention_age_s=2, attributes=attributes, partitions=2
+        )
+        made = await service.tools.topics._ask(request, "create")
+        assert made.retention_age_s is None
+        assert await service.connect().settings("t") == COMPACT
+
+
+@on_virtual_time
+async def test_a_retention_age_for_a_compacted_channel_is_refused_by_name():
+    async with a_service() as service:
+        await service.connect().create("t", COMPACT)
+        with pytest.raises(InvalidRequest, match=r"kafka\.cleanup\.policy=compact,delete"):
+            await service.native.alter_channel("t", retention_age_s=60)
+        both = {"kafka.cleanup.policy": "compact,delete"}
+        channel = await service.native.alter_channel("t", retention_age_s=60, attributes=both)
+        assert channel.retention_age_s == 60
+        assert (await service.connect().settings("t"))["retention.ms"] == "60000"
+
+
+@pytest.mark.parametrize("value", ["-1", "0", "1500", str(2**63 - 1)])
+@on_virtual_time
+async def test_retention_is_described_exactly_as_it_was_given(value):
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("made", {"retention.ms": value})
+        await client.create("changed", {"retention.ms": "5000"})
+        await client.alter("changed", {"retention.ms": value})
+        for topic in ("made", "changed"):
+            assert await client.settings(topic) == {"retention.ms": value}
+
+
+@on_virtual_time
+async def test_the_longest_retention_that_the_release_stored_is_described_as_a_long():
+    async with a_service() as service:
+        request = CreateChannel(name="t", request="r", retention_age_s=9223372036854776)
+        await service.tools.topics._ask(request, "create")
+        assert await service.connect().settings("t") == {"retention.ms": str(2**63 - 1)}
