@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from woodpecker.core.backoff import delay_ms
 from woodpecker.kafka.groups.rules import step
 from woodpecker.kafka.groups.values import (
+    MEMBERS_MAX,
+    NAMES_MAX_BYTES,
     Beat,
     Event,
     Group,
@@ -33,6 +35,10 @@ from woodpecker.runtime.runtime import Runtime
 FIRST_WAIT_MS = 3000
 SWEEP_COUNT = 1000
 UNPROVEN = frozenset({Error.UNKNOWN_MEMBER_ID, Error.ILLEGAL_GENERATION, Error.FENCED_INSTANCE_ID})
+LIMITS = {
+    Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
+    Error.INVALID_REQUEST: f"its ids and protocol names may take {NAMES_MAX_BYTES} bytes together",
+}
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -54,6 +60,7 @@ class RunningGroup:
         self._more = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._ended: Refused | None = None
+        self._limits_logged: set[Error] = set()
         if self.group.members:
             self._wake()
 
@@ -75,8 +82,13 @@ class RunningGroup:
         """Nobody is in it, and nobody is coming."""
         return not self._events and next_ms(self.group) is None
 
+    @property
+    def has_failed(self) -> bool:
+        """Its log refused a record, so what is in memory is not what is durable."""
+        return self._ended is not None and self._ended.reason is not Reason.NOT_LEADER
+
     def end(self, refused: Refused) -> None:
-        """Its home has another leader."""
+        """Its home has another leader, or has refused a record."""
         self._ended = refused
         if self._task is not None:
             self._task.cancel()
@@ -95,6 +107,8 @@ class RunningGroup:
                 await self._take(await self._next())
         except Refused as refused:
             self.end(refused)
+            if self.has_failed:
+                _log.error("group %r starts again from its last record: %s", self.name, refused)
 
     async def _next(self) -> Event:
         """The next event, or a tick when the group's time has come."""
@@ -121,6 +135,9 @@ class RunningGroup:
 
     async def _reply(self, call: int, answer: Joined | Synced | Error) -> None:
         error = answer if isinstance(answer, Error) else answer.error
+        if error in LIMITS and error not in self._limits_logged:
+            self._limits_logged.add(error)
+            _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
         if error in UNPROVEN:
             # A replaced owner does not know whom its successor let in.
             await self._surely(self.log.prove)
@@ -173,7 +190,7 @@ class Coordinator:
         """Raises: Refused: NOT_LEADER."""
         home = self._groups.log_of(name)
         running = self._homes.setdefault(home, {})
-        if name not in running:
+        if name not in running or running[name].has_failed:
             self._sweep(running)
             running[name] = RunningGroup(name, home, self._runtime, self._first_wait_ms)
         return running[name]

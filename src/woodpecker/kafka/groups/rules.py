@@ -16,6 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from woodpecker.kafka.groups.values import (
+    MEMBERS_MAX,
+    NAMES_MAX_BYTES,
     NOBODY,
     PENDING_MS,
     REBALANCE_MIN_MS,
@@ -65,6 +67,18 @@ def _common(members: Iterable[Member]) -> set[str]:
     """Protocols that all support; those of members that are not known do not count."""
     sets = [{name for name, _ in one.protocols} for one in members if one.protocols]
     return set.intersection(*sets) if sets else set()
+
+
+def _limit_error(group: Group, event: Join) -> Error:
+    """A member that passes a limit is refused before it can keep the others from rebalancing."""
+    protocol = max((name.encode() for name, _ in event.protocols), key=len)
+    names = (event.fresh_id, event.instance, event.client, event.host, event.protocol_type)
+    if len("".join(names).encode()) + len(protocol) > NAMES_MAX_BYTES:
+        return Error.INVALID_REQUEST
+    if len(group.members) < MEMBERS_MAX or event.member in group.members:
+        return Error.NONE
+    is_back = bool(event.instance) and holder_of(group, event.instance) is not None
+    return Error.NONE if is_back else Error.GROUP_MAX_SIZE_REACHED
 
 
 class _Rules:
@@ -125,6 +139,8 @@ class _Rules:
             error = member_error(group, event.member, event.instance)
             if error:
                 return error
+        if error := _limit_error(group, event):
+            return error
         others = [one for one in group.members.values() if one.id != event.member]
         common = _common(others)
         names = {name for name, _ in event.protocols}
@@ -273,14 +289,14 @@ class _Rules:
         leader = leader or group.leader
         members = tuple(
             (one.id, one.instance, dict(one.protocols).get(group.protocol, b""))
-            for one in group.members.values()
+            for one in (group.members.values() if member.id == leader else ())
         )
         return Joined(
             member=member.id,
             generation=group.generation,
             protocol=group.protocol,
             leader=leader,
-            members=members if member.id == leader else (),
+            members=members,
         )
 
     def _record(self) -> None:

@@ -12,6 +12,8 @@ from woodpecker.streaming.core import groups as durable
 SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000
 REBALANCE_MIN_MS = 1_000
 PENDING_MS = 5_000  # librdkafka sometimes asks for a second id and forgets the first
+MEMBERS_MAX = 5_000
+NAMES_MAX_BYTES = 15 << 10  # with the longest group id and the leader's id, a member fits a record
 NOBODY = ""
 
 Protocols = tuple[tuple[str, bytes], ...]

@@ -114,6 +114,9 @@ class _Commit(_Head):
 class _Rebalance(_Head):
     group: str
     generation: rows.Generation
+    # Older versions ignore this field and know only the members of the last record. The others
+    # are then told to join again, and the number of the generation is right in any case.
+    left: tuple[str, ...] | None = None
 
 
 class _Forget(_Head):
@@ -193,6 +196,8 @@ def encode_column(column: StreamColumn) -> bytes:
     wire = (column.term, column.limit, column.low, column.vcid, *kind.values(body))
     if column.offset >= 0:
         wire = (*wire, column.offset)
+    elif isinstance(body, facts.Rebalance) and body.left is None:
+        wire = wire[:-1]
     try:
         data = _encode(wire)
         if kind.body is not facts.Data:  # those were judged (core/admission.py)

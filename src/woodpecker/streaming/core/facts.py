@@ -138,10 +138,15 @@ class Commit(Struct, frozen=True, kw_only=True):
 
 
 class Rebalance(Struct, frozen=True, kw_only=True):
-    """A group's next generation."""
+    """A group's next generation.
+
+    If ``left`` is not None, the record amends the member list: the members that the group had stay,
+    except those in ``left``, and the members of ``generation`` are added or replaced.
+    """
 
     group: str
     generation: Generation
+    left: tuple[str, ...] | None = None
 
 
 class Forget(Struct, frozen=True, kw_only=True):

@@ -307,8 +307,8 @@ class Fold:
         match record:
             case Commit(offsets=offsets_):
                 after = committed(before, offsets_, facts.tick)
-            case Rebalance(generation=generation):
-                after = rebalanced(before, generation, facts.tick)
+            case Rebalance(generation=generation, left=members_left):
+                after = rebalanced(before, generation, facts.tick, members_left)
             case Forget(vcids=vcids):
                 after = forgotten(before, vcids)
         if after is None:

@@ -8,10 +8,12 @@ Rows are immutable and by name of the group. Assignments are not kept: members a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from zlib import crc32
 
+RECORD_ROOM_BYTES = 65_280  # a column holds 64 KiB, and its numbers take some of that
+MEMBER_BYTES = 24  # at most, without its strings
 KEPT_US = 7 * 24 * 3_600_000_000  # without members and commits
 SAID_AGAIN_US = (
     24 * 3_600_000_000
@@ -71,9 +73,54 @@ def committed(before: Group, offsets: Iterable[tuple[int, Committed]], tick: int
     return replace(before, offsets=tuple(sorted(merged.items())), tick=tick)
 
 
-def rebalanced(before: Group, generation: Generation, tick: int) -> Group:
-    """After a rebalance."""
+def rebalanced(
+    before: Group, generation: Generation, tick: int, left: tuple[str, ...] | None = None
+) -> Group:
+    """After a rebalance. With ``left``, the generation amends the members that the group had."""
+    if left is not None and before.generation is not None:
+        members = {one.id: one for one in (*before.generation.members, *generation.members)}
+        for key in left:
+            members.pop(key, None)
+        generation = replace(generation, members=tuple(members.values()))
     return replace(before, generation=generation, tick=tick)
+
+
+def generation_records(
+    name: str, before: Generation | None, after: Generation
+) -> Iterator[tuple[Generation, tuple[str, ...] | None]]:
+    """The records that lead from one generation to the next, as arguments for ``rebalanced``.
+
+    A generation that fits is one record. Of a larger one only the changes are written. Removals
+    come last, so a crash between the records loses no member that is in both generations.
+    """
+    header = (name, after.protocol_type, after.protocol, after.leader)
+    room = RECORD_ROOM_BYTES - sum(len(text.encode()) for text in header)
+    if sum(map(_size_of, after.members)) <= room:
+        yield after, None
+        return
+    known = {one.id: one for one in (() if before is None else before.members)}
+    new: list[Member | str] = [one for one in after.members if known.pop(one.id, None) != one]
+    part: list[Member | str] = []
+    size = 0
+    for change in new + list(known):
+        if part and size + _size_of(change) > room:
+            yield _amendment(after, part)
+            part, size = [], 0
+        part.append(change)
+        size += _size_of(change)
+    yield _amendment(after, part)
+
+
+def _amendment(after: Generation, part: list[Member | str]) -> tuple[Generation, tuple[str, ...]]:
+    members = tuple(one for one in part if isinstance(one, Member))
+    return replace(after, members=members), tuple(one for one in part if isinstance(one, str))
+
+
+def _size_of(change: Member | str) -> int:
+    """Encoded bytes at most, of a member or of the id of one that has left."""
+    if isinstance(change, str):
+        return MEMBER_BYTES + len(change.encode())
+    return MEMBER_BYTES + len(f"{change.id}{change.instance}{change.client}{change.host}".encode())
 
 
 def forgotten(before: Group, vcids: tuple[int, ...]) -> Group | None:

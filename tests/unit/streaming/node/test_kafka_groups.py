@@ -87,16 +87,12 @@ async def test_a_commit_that_changes_nothing_is_written_now_and_then(
 
 
 @on_virtual_time
-async def test_many_offsets_are_one_commit_and_too_many_members_are_refused():
+async def test_many_offsets_are_one_commit():
     async with one_home() as (_, _, groups):
         log = groups.log_of("g")
         offsets = {vcid: Committed(offset=vcid, metadata="x" * 30) for vcid in range(1, 10_000)}
         await log.commit("g", offsets)
         assert dict(log.groups["g"].offsets) == offsets
-        members = tuple(replace(MEMBERS[0], id=f"{n}" * 100) for n in range(1_000))
-        with pytest.raises(Refused) as caught:
-            await log.record("g", Generation(number=1, members=members))
-        assert caught.value.reason is Reason.INVALID
         await log.forget("g", list(offsets)[:-1])
         assert len(log.groups["g"].offsets) == 1
 

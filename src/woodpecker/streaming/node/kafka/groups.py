@@ -19,6 +19,7 @@ from woodpecker.streaming.core.groups import (
     Group,
     changes,
     expired,
+    generation_records,
     home_of,
 )
 from woodpecker.streaming.core.records import Counters
@@ -68,7 +69,12 @@ class LedGroupLog:
 
     async def record(self, group: str, generation: Generation) -> None:
         """A generation. Raises: Refused."""
-        await self._write([Rebalance(group=group, generation=generation)])
+        await self._check()
+        # The changes are relative to the fold, so nothing may be awaited before they are written.
+        parts = generation_records(group, self.groups.get(group, Group()).generation, generation)
+        await self._submit(
+            [Rebalance(group=group, generation=one, left=left) for one, left in parts]
+        )
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets; None: the whole group. Raises: Refused."""
@@ -106,8 +112,11 @@ class LedGroupLog:
 
     async def _write(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
         """All in one go; durable when this returns. Raises: Refused."""
-        life = self.life
         await self._check()
+        await self._submit(bodies)
+
+    async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
+        life = self.life
         answers: list[asyncio.Future[Refusal | None]] = []
         try:
             for body in bodies:
