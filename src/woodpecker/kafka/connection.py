@@ -247,7 +247,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         parts: list[Part] = []
         while self._slots and self._slots[0].parts is not None:
             slot = self._slots.popleft()
-            parts += slot.parts or ()
+            # An empty last part makes asyncio of Python 3.12 and 3.13 spin for ever (gh-155888).
+            parts += filter(None, slot.parts or ())
             self._held -= slot.size
         if self._transport is None or self._transport.is_closing():
             return

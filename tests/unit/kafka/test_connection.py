@@ -8,9 +8,11 @@ import struct
 
 from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection, Later
 from woodpecker.kafka.wire.apis import API_VERSIONS
-from woodpecker.kafka.wire.frames import versions_offered
+from woodpecker.kafka.wire.frames import versions_offered, write_request
+from woodpecker.kafka.wire.groups_api import SyncGroupRequest, SyncGroupResponse
 from woodpecker.runtime.runtime import SystemRuntime
 
+SYNC_GROUP = 14
 # ApiVersions, version 0, without a client's name.
 REQUEST = struct.pack(">ihhih", 10, API_VERSIONS, 0, 1, -1)
 
@@ -55,3 +57,32 @@ async def test_a_lone_answer_leaves_at_once_and_several_leave_together():
     assert size > 0
     assert later == 0
     assert await seen_while_answering(3) == [0, 0, 0, 3 * size]
+
+
+async def test_a_response_that_ends_in_an_empty_field_leaves_nothing_to_send(monkeypatch):
+    """An empty last buffer makes asyncio of Python 3.12 and 3.13 spin for ever (gh-155888)."""
+
+    async def refuse(_):
+        return SyncGroupResponse(error_code=25, assignment=b"")
+
+    loop = asyncio.get_running_loop()
+    near, far = socket.socketpair()
+    far.setblocking(False)
+    connection = KafkaConnection(
+        lambda _: refuse, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
+    )
+    transport, _ = await loop.create_connection(lambda: connection, sock=near)
+    written, writelines = [], transport.writelines
+    monkeypatch.setattr(
+        transport, "writelines", lambda parts: writelines(written.extend(parts) or parts)
+    )
+    request = SyncGroupRequest(group_id="g", generation_id=1, member_id="m", assignments=[])
+    with far:
+        far.sendall(write_request(SYNC_GROUP, 0, 1, "test", request))
+        response = await loop.sock_recv(far, 100)
+        is_still_writing = loop._remove_writer(near.fileno())
+        connection.abort()
+        await asyncio.sleep(0)
+    assert response == struct.pack(">iihi", 10, 1, 25, 0)
+    assert not is_still_writing
+    assert all(written)
