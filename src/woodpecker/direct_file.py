@@ -1,7 +1,7 @@
 """Aligned memory, and files read and written around the page cache where the file system can.
 
 With O_DIRECT a write is followed by fdatasync: the disk has a cache of its own. Where O_DIRECT is
-refused, RWF_DSYNC makes a buffered write durable several times faster than write and fdatasync.
+refused, the file is opened with O_DSYNC, so that each buffered write is durable when it returns.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class DataFile:
                 if error.errno != errno.EINVAL:
                     raise
                 flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT
-        return cls(os.open(path, flags, mode), path, is_direct=False)
+        return cls(os.open(path, flags | os.O_DSYNC, mode), path, is_direct=False)
 
     @classmethod
     def open_to_overwrite(cls, path: Path) -> DataFile | None:
@@ -101,10 +101,7 @@ class DataFile:
         """Write all of ``data``; durable only after ``sync``. Raises: OSError."""
         done = 0
         while done < len(data):
-            if self.is_direct:
-                count = os.pwrite(self.fd, data[done:], offset + done)
-            else:
-                count = os.pwritev(self.fd, [data[done:]], offset + done, os.RWF_DSYNC)
+            count = os.pwrite(self.fd, data[done:], offset + done)
             end = done + count
             if end < len(data):
                 end -= end % UNIT_BYTES  # a short write: go on from a whole unit

@@ -24,6 +24,8 @@ class TestDirectoryWithoutDirectWrites(DiskSuite):
 
     @pytest.fixture
     def open_disk(self, tmp_path, monkeypatch):
+        # The Pythons of conda-forge do not have this flag.
+        monkeypatch.delattr(os, "RWF_DSYNC", raising=False)
         real = vars(DataFile)["open"].__func__
         monkeypatch.setattr(
             DataFile,

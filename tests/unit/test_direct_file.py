@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import fcntl
 import os
 
 import pytest
 
 import woodpecker as wp
 from woodpecker.direct_file import ZEROS_BYTES, DataFile, make_buffer
+from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead
+from woodpecker.runtime.threads import Threads
 
 
 @pytest.fixture
@@ -48,4 +52,37 @@ def test_a_full_disk_stays_one(tmp_path, monkeypatch) -> None:
     with pytest.raises(OSError, match="No space left"):
         file.allocate(0, 8192)
     assert file.size == 0
+    file.close()
+
+
+@pytest.fixture
+def plain_system(monkeypatch):
+    """A file system that refuses O_DIRECT, and a Python without RWF_DSYNC, such as conda-forge's."""
+    real_open = os.open
+
+    def refuse_direct(path, flags, *args, **kwargs):
+        if flags & os.O_DIRECT:
+            raise OSError(errno.EINVAL, "Invalid argument")
+        return real_open(path, flags, *args, **kwargs)
+
+    monkeypatch.setattr(os, "open", refuse_direct)
+    monkeypatch.delattr(os, "RWF_DSYNC", raising=False)
+
+
+def test_buffered_writes_are_durable_on_every_python(tmp_path, plain_system) -> None:
+    file = DataFile.open(tmp_path / "f", os.O_RDWR | os.O_CREAT)
+    file.write(memoryview(b"x" * 4096), 0)
+    assert fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_DSYNC
+    file.close()
+    assert (tmp_path / "f").read_bytes() == b"x" * 4096
+
+
+async def test_an_unexpected_error_of_the_journal_thread_fails_the_write(tmp_path, monkeypatch):
+    file, writer = DataFile.open(tmp_path / "f", os.O_RDWR | os.O_CREAT), Writer()
+    zeros = ZeroAhead(file, Threads("zeros", 1), 0)
+    monkeypatch.delattr(os, "pwritev")
+    with pytest.raises(OSError, match="AttributeError"):
+        await asyncio.wait_for(writer.put(Write(file, zeros, [memoryview(bytes(1 << 20))], 0)), 5)
+    assert writer.has_failed
+    await writer.close()
     file.close()

@@ -1,7 +1,7 @@
 """The limit of a disk: synced writes without any log around them, and plain reads.
 
 Writes go into blocks that were written before, which is the quickest state a file can be in; the best
-of block size and method counts. RWF_DSYNC writes go through the page cache, the others around it. What
+of block size and method counts. O_DSYNC writes go through the page cache, the others around it. What
 new blocks take, as those of a log that grows are, is measured beside it.
 """
 
@@ -22,7 +22,7 @@ SMALL_BYTES = 4096
 FILE_BYTES = 128 << 20
 TRY_SECONDS = 0.15
 TRIES = 3
-DIRECT, DSYNC = "O_DIRECT+fdatasync", "RWF_DSYNC"
+DIRECT, DSYNC = "O_DIRECT+fdatasync", "O_DSYNC"
 
 
 class SyncedFile:
@@ -53,10 +53,8 @@ class SyncedFile:
             if self._is_fresh:
                 self._begin()
         fd = self._descriptors[method]
-        if method == DSYNC:
-            os.pwritev(fd, [data], self._at, os.RWF_DSYNC)
-        else:
-            os.pwrite(fd, data, self._at)
+        os.pwrite(fd, data, self._at)
+        if method == DIRECT:
             os.fdatasync(fd)
         self._at += len(data)
 
@@ -155,7 +153,7 @@ def _write(file: SyncedFile, method: str, data: memoryview, seconds: float) -> S
 
 def _open(path: Path, *, direct: bool) -> int:
     """A descriptor, or -1 where the file system refuses direct writes."""
-    flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (os.O_DIRECT if direct else 0)
+    flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (os.O_DIRECT if direct else os.O_DSYNC)
     try:
         return os.open(path, flags, 0o600)
     except OSError:

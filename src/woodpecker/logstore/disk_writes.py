@@ -135,6 +135,8 @@ class Writer:
             write.run()
         except OSError as error:
             self._error = error
+        except Exception as bug:  # noqa: BLE001  a dead thread would leave every append waiting
+            self._error = OSError(errno.EIO, f"the write failed with {bug!r}")
         write.took_ms = self._now_ms() - began_ms
 
     def _thread_settled(self, write: Write, error: OSError | None) -> None:
@@ -196,10 +198,9 @@ class ZeroAhead:
 
 def _write_all(file: DataFile, parts: Sequence[memoryview], offset: int) -> int:
     """Write the parts one behind the other; returns where they end. Raises: OSError."""
-    flags = 0 if file.is_direct else os.RWF_DSYNC
     left = list(parts)
     while left:
-        count = os.pwritev(file.fd, left, offset, flags)
+        count = os.pwritev(file.fd, left, offset)
         count -= count % UNIT_BYTES  # after a short write: go on from a whole unit
         if count <= 0:
             raise OSError(errno.EIO, "the file system takes no more bytes")

@@ -18,6 +18,8 @@ from pathlib import Path
 from pkgutil import iter_modules
 from types import ModuleType
 
+_MFD_CLOEXEC = 1
+
 
 def load_anew(package: str, users: tuple[str, ...]) -> ModuleType:
     """Load ``package`` again for the modules whose names begin with one of ``users``; the new one.
@@ -91,9 +93,25 @@ def _copy(file: str) -> str:
 
     It stays open: the loader takes a second file of the same path for the first.
     """
-    copy = os.memfd_create("woodpecker")
+    copy = _memory_file()
     with Path(file).open("rb") as source:
         size, at = os.fstat(source.fileno()).st_size, 0
         while at < size:
             at += os.sendfile(copy, source.fileno(), at, size - at)
     return f"/proc/self/fd/{copy}"
+
+
+def _memory_file() -> int:
+    """Create a file in memory and return its descriptor.
+
+    This asks the C library, because the Pythons of conda-forge have no ``os.memfd_create``.
+    """
+    import ctypes  # noqa: PLC0415  only forked children pay for the import
+
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    if create is None:
+        raise OSError("the C library of this system has no memfd_create")
+    descriptor: int = create(b"woodpecker", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

@@ -166,22 +166,16 @@ async def test_short_writes_are_completed(store, directory, anywhere, monkeypatc
         without_direct(monkeypatch)
     log = FakeLog()
     segment = await log.open(store)
-    pwrite, pwritev, short = os.pwrite, os.pwritev, []
+    pwrite, short = os.pwrite, []
 
     def short_pwrite(fd, data, offset):
         short.append(1)
-        step = max(4096 + 512, len(data) // 3 // 512 * 512)  # what a direct write may stop at
+        # A direct write can stop only at the end of a sector.
+        unit = 512 if is_direct else 1
+        step = max(4096 + unit, len(data) // 3 // unit * unit)
         return pwrite(fd, data[:step], offset)
 
-    def short_pwritev(fd, buffers, offset, flags):
-        short.append(1)
-        step = max(4096 + 1, len(buffers[0]) // 3)
-        return pwritev(fd, [buffers[0][:step]], offset, flags)
-
-    if is_direct:
-        monkeypatch.setattr(os, "pwrite", short_pwrite)
-    else:
-        monkeypatch.setattr(os, "pwritev", short_pwritev)
+    monkeypatch.setattr(os, "pwrite", short_pwrite)
     payloads = [os.urandom(size) for size in (1, 5000, 50_000, 3 << 20)]
     for payload in payloads:
         await segment.append(payload)
@@ -193,9 +187,19 @@ async def test_a_file_system_that_writes_nothing_is_a_failed_one(store, anywhere
     segment = await FakeLog().open(store)
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", lambda *_: 512)
-        patch.setattr(os, "pwritev", lambda *_: 512)
         with pytest.raises(OutcomeUnknown, match="wrote 512 bytes only"):
             await segment.append(b"x" * 5000)
+    await segment.writer.abandon()
+
+
+async def test_an_unexpected_error_of_the_disk_thread_fails_the_append(
+    store, in_threads, monkeypatch
+):
+    segment = await FakeLog().open(store, timeout_ms=5000)
+    with monkeypatch.context() as patch:
+        patch.delattr(os, "pwrite")
+        with pytest.raises(OutcomeUnknown, match="AttributeError"):
+            await segment.append(b"x" * 200_000)
     await segment.writer.abandon()
 
 

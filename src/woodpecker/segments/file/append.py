@@ -191,6 +191,9 @@ class Appender:
             except OSError as error:
                 self.error = f"{self.file.path}: {error.strerror or error}"
                 return after(step, ok=False)
+            except Exception as bug:  # noqa: BLE001  a dead thread would leave the append waiting
+                self.error = f"{self.file.path}: the write failed with {bug!r}"
+                return after(step, ok=False)
         return Step.ACKNOWLEDGED
 
     # --- the steps: each tells whether it went well, or raises OSError ---
