@@ -6,10 +6,13 @@
 Logs are read one after another while others write, so records may know more than a log does, or less. Which
 channels and broadcasts there are is taken from before the logs were read. Numbers that must never be given out
 twice are taken from after it. What came to be in between is not part of the backup.
+
+The log of a pchannel is held while it is copied [L33], and the file is then checked for a checkpoint [C45].
 """
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import os
@@ -19,8 +22,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from woodpecker.client.client import Client
-from woodpecker.client.export import ExportReport
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.client.export import ExportReport, exported_objects
+from woodpecker.client.holds import holding
+from woodpecker.client.log import Log
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.election import NOBODY
@@ -30,11 +35,13 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     Life,
 )
+from woodpecker.streaming.core.restoring import can_open
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.restoring import Restoring
 
 FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
-KEPT_CHECKPOINTS = 2
+COPY_TRIES = 3
 
 Values = Mapping[str, bytes]  # records of the service, by key
 Told = Callable[[str, ExportReport], None]
@@ -53,36 +60,73 @@ class Backup:
 async def back_up(client: Client, directory: Path, told: Told) -> None:
     """Write all logs and channels of a store into a new directory, while they are in use.
 
-    Raises: InvalidRequest: the directory is not empty, or cannot be written. Others as ``log.export``.
+    Raises:
+        InvalidRequest: the directory is not empty, or cannot be written.
+        Unavailable: the copy could not have been restored. Others as ``log.export``.
     Cancellation: a directory without ``backup.json`` stays, which nobody takes for a backup.
     """
     _make_empty(directory / LOGS)
     store = client.environment.catalog.store
     before = await _values(store)
-    ids: dict[str, str] = {}
+    of_service = {record.log for record in _all(before, codec.PCHANNELS)}
+    logs: list[str] = []
+    checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
     for name in await client.list_logs():
+        path = directory / LOGS / f"{name}.wal"
         try:
             log = await client.open_log(name)
-            told(name, await log.export(str(directory / LOGS / f"{name}.wal")))
+            if name in of_service:
+                report, checkpoints[name] = await _copy_pchannel(client, log, path)
+            else:
+                report = await log.export(str(path))
         except NotFound:
+            if await client.log_exists(name):
+                raise
             continue  # deleted meanwhile
-        ids[name] = log.log_id
-    after = await _values(store)
-    made = Backup(
-        logs=tuple(ids),
-        records=_merged(before, after),
-        checkpoints={
-            name: found for name, log_id in ids.items() if (found := _refs(log_id, before, after))
-        },
+        told(name, report)
+        logs.append(name)
+    records = _merged(before, await _values(store))
+    for record in _all(records, codec.PCHANNELS):
+        if record.log not in logs:
+            raise NotFound(
+                f"log {record.log!r} has channels but is gone: this backup is incomplete"
+            )
+    _write(directory / INDEX, Backup(logs=tuple(logs), records=records, checkpoints=checkpoints))
+
+
+async def _copy_pchannel(
+    client: Client, log: Log, path: Path
+) -> tuple[ExportReport, tuple[CheckpointRef, ...]]:
+    """Export a pchannel's log; also returns the checkpoints that are in the file, newest first."""
+    env = client.environment
+    records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
+    for _ in range(COPY_TRIES):
+        async with holding(env, log.name, log.log_id):
+            first = (await records.load(key)).record or CheckpointsRecord()
+            report = await log.export(str(path))
+        last = (await records.load(key)).record or CheckpointsRecord()
+        named = {ref.object: ref for ref in (*first.checkpoints, *last.checkpoints)}
+        try:
+            earliest, digests = await asyncio.to_thread(exported_objects, path, named)
+        except OSError as error:
+            raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
+        copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
+        if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
+            return report, tuple(sorted(copied, key=lambda ref: ref.seq, reverse=True))
+    raise Unavailable(
+        f"the copy of log {log.name!r} contains no usable checkpoint, so this backup could not be restored. "
+        "Checkpoints are kept during a backup only if it may write to the store and every member is "
+        "upgraded: see to both and back up again, or do it when less is written"
     )
-    _write(directory / INDEX, made)
 
 
 async def restore(client: Client, directory: Path, told: Told) -> None:
     """Make the logs and channels of a backup in a store that has none.
 
-    Raises: NotFound, Corrupt: no whole backup is there. InvalidRequest: the store is in use. Others as
+    Raises:
+        NotFound, Corrupt: no whole backup is there. InvalidRequest: the store is in use. Others as
         ``client.import_log``.
+        Corrupt: a log of channels cannot be opened. Everything else is restored all the same.
     Cancellation: some logs may be there: delete the store, and begin again.
     """
     backup = _read(directory / INDEX)
@@ -92,27 +136,30 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
             f"{env.url} has logs or channels already: restore into a new store, or import single logs with "
             f"`woodpecker import NAME {directory / LOGS}/NAME.wal`"
         )
-    records = StreamRecords(env.catalog.store, env.runtime)
-    ids: dict[str, str] = {}
+    logs: dict[str, Log] = {}
     for name in backup.logs:
         told(name, await client.import_log(name, str(directory / LOGS / f"{name}.wal")))
-        log = await client.open_log(name)
-        ids[name] = log.log_id
-        if name in backup.checkpoints:
-            there = {each.name for each in await log.objects.list()}
-            earliest, tail = await log.earliest(), await log.tail()
-            usable = [
-                ref
-                for ref in backup.checkpoints[name]
-                if ref.object in there and earliest <= ref.seq <= tail
-            ]
-            kept = CheckpointsRecord(checkpoints=tuple(usable[:KEPT_CHECKPOINTS]))
-            await records.put(codec.CHECKPOINTS.key(log.log_id), kept, expect=None)
+        logs[name] = await client.open_log(name)
+    pchannels = _all(backup.records, codec.PCHANNELS)
+    if missing := [record.log for record in pchannels if record.log not in logs]:
+        raise Corrupt(
+            f"{directory} lacks the logs {', '.join(missing)}: only its other logs are restored, without "
+            "channels. Use another backup",
+            where=str(directory),
+        )
+    broken = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
+        [logs[record.log] for record in pchannels],
+        backup.checkpoints,
+        [one.vcid for one in _all(backup.records, codec.VCHANNELS) if one.state != Life.DELETED],
+    )
     for key, value in backup.records.items():
-        if key.startswith(codec.PCHANNELS.prefix):
-            record = _decoded(value, codec.PCHANNELS, key)
-            value = _encoded(replace(record, log_id=ids[record.log]))  # noqa: PLW2901  the same record
-        await env.catalog.store.put(key, value, expect=None)
+        await env.catalog.store.put(key, _for_new_store(key, value, logs), expect=None)
+    if broken:
+        raise Corrupt(
+            f"{directory} is restored except for the channels in these logs, which cannot be opened. Use "
+            f"another backup for them: {'; '.join(map(str, broken))}",
+            where=broken[0].where,
+        )
 
 
 # --- records of the service ---
@@ -125,6 +172,25 @@ async def _values(store: MetadataStore) -> dict[str, bytes]:
         found.update((record.key, record.value) for record in page)
         start_after = page[-1].key
     return found
+
+
+def _for_new_store(key: str, value: bytes, logs: Mapping[str, Log]) -> bytes:
+    """A record with the ids of the new logs, and without addresses that lead to the original."""
+    if key.startswith(codec.PCHANNELS.prefix):
+        record = _decoded(value, codec.PCHANNELS, key)
+        return _encoded(replace(record, log_id=logs[record.log].log_id))
+    return _without_addresses(key, value)
+
+
+def _without_addresses(key: str, value: bytes) -> bytes:
+    if key == codec.COORDINATOR.path:
+        leader = codec.decode(value, codec.COORDINATOR.type, where=key)
+        return _encoded(replace(leader, holder=NOBODY, address=""))
+    if key == codec.KAFKA_BROKERS.path:
+        known = codec.decode(value, codec.KAFKA_BROKERS.type, where=key)
+        brokers = tuple(replace(broker, addresses=()) for broker in known.brokers)
+        return _encoded(replace(known, brokers=brokers))
+    return value
 
 
 def _merged(before: Values, after: Values) -> dict[str, bytes]:
@@ -144,15 +210,12 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
                 record = _decoded(value, codec.PCHANNELS, key)
                 record = replace(record, state=Assignment.UNASSIGNED, owner=None, former=())
                 merged[key] = _encoded(record)
-        elif key == codec.COORDINATOR.path:
-            leader = codec.decode(value, codec.COORDINATOR.type, where=key)
-            merged[key] = _encoded(replace(leader, holder=NOBODY))
         elif key == codec.COUNTERS.path:
             counters = codec.decode(value, codec.COUNTERS.type, where=key)
             old = codec.decode(before.get(key, value), codec.COUNTERS.type, where=key)
             merged[key] = _encoded(replace(counters, unfinished=old.unfinished))
         else:
-            merged[key] = value
+            merged[key] = _without_addresses(key, value)
     return merged
 
 
@@ -162,16 +225,9 @@ def _channel(before: bytes, after: bytes, key: str) -> bytes:
     return after if now.state in (Life.DELETING, Life.DELETED) else before
 
 
-def _refs(log_id: str, before: Values, after: Values) -> tuple[CheckpointRef, ...]:
-    """Checkpoints that the log had, newest first."""
-    key = codec.CHECKPOINTS.key(log_id)
-    found = {
-        ref.seq: ref
-        for values in (before, after)
-        if key.path in values
-        for ref in codec.decode(values[key.path], key.type, where=key.path).checkpoints
-    }
-    return tuple(found[seq] for seq in sorted(found, reverse=True))
+def _all(values: Values, table: codec.Table[R]) -> list[R]:
+    found = values.items()
+    return [_decoded(value, table, key) for key, value in found if key.startswith(table.prefix)]
 
 
 def _decoded(value: bytes, table: codec.Table[R], key: str) -> R:

@@ -274,6 +274,7 @@ class Log(Shown):
     trim = mirror(log_module.Log.trim)
     describe = mirror(log_module.Log.describe)
     is_open = mirror(log_module.Log.is_open)
+    is_held = mirror(log_module.Log.is_held)
     verify = mirror(log_module.Log.verify)
     recover = mirror(log_module.Log.recover)
     export = mirror(log_module.Log.export)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
 from woodpecker.cli.logs import Name
 from woodpecker.cli.output import bytes_text, counted, print_json
-from woodpecker.cli.session import Session
+from woodpecker.cli.session import Session, run
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.client.export import ExportReport
-    from woodpecker.client.log import Log
+
+T = TypeVar("T")
 
 File = Annotated[Path, typer.Argument(metavar="FILE")]
 Directory = Annotated[Path, typer.Argument(metavar="DIR")]
@@ -45,10 +48,12 @@ def export(
         _check_replaceable(file, name)
     session: Session = ctx.obj
 
-    async def work(log: Log) -> ExportReport:
-        return await log.export(str(file))
+    async def work(client: Client) -> ExportReport:
+        from woodpecker.cli.opening import open_log
 
-    _print(session, session.with_log(name, work, reads=True), f"log {name} is in {file}")
+        return await (await open_log(client, name, "channel describe")).export(str(file))
+
+    _print(session, _copying(session, work), f"log {name} is in {file}")
 
 
 def import_(ctx: typer.Context, name: Name, file: File) -> None:
@@ -72,7 +77,7 @@ def backup(ctx: typer.Context, directory: Directory) -> None:
         await back_up(client, directory, reports.take)
 
     reports = _Reports(session)
-    session.with_client(work, reads=True)
+    _copying(session, work)
     reports.end(f"the store is in {directory}")
 
 
@@ -88,6 +93,21 @@ def restore(ctx: typer.Context, directory: Directory) -> None:
     reports = _Reports(session)
     session.with_client(work, creates=True)
     reports.end(f"{directory} is restored")
+
+
+def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
+    """Run a copy with a client that can place holds, or with a read-only one if writing is not allowed."""
+    from woodpecker.errors import WoodpeckerError
+
+    async def main() -> T:
+        async with AsyncExitStack() as stack:
+            try:
+                client = await stack.enter_async_context(session.connect())
+            except WoodpeckerError:
+                client = await stack.enter_async_context(session.connect(reads=True))
+            return await work(client)
+
+    return run(main())
 
 
 class _Reports:

@@ -14,6 +14,7 @@ from functools import partial
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import tail
 from woodpecker.codec import records
+from woodpecker.codec.holds import holders_of
 from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import (
@@ -231,7 +232,13 @@ async def find_cursor(env: Environment, log: str, log_id: str, name: str) -> Cur
 
 async def list_cursors(env: Environment, log: str, log_id: str) -> list[Cursor]:
     """All cursors of a log, by name. Raises: Unavailable."""
-    return [Cursor(env, log, log_id, stored) async for stored in cursors_of(env).all(log_id)]
+    return [Cursor(env, log, log_id, stored) for stored in await ordinary_cursors(env, log_id)]
+
+
+async def ordinary_cursors(env: Environment, log_id: str) -> list[StoredCursor]:
+    """The records of all cursors except the one that carries holds. Raises: Unavailable."""
+    found = cursors_of(env).all(log_id)
+    return [stored async for stored in found if holders_of(stored.name, stored.cursor) is None]
 
 
 def _unless_there(fresh: records.Cursor, found: records.Cursor | None) -> records.Cursor | None:

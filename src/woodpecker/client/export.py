@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
@@ -13,8 +13,9 @@ from typing import BinaryIO, Self, TypeVar
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import register_before
-from woodpecker.client.cursor import cursors_of
+from woodpecker.client.cursor import ordinary_cursors
 from woodpecker.client.environment import Environment
+from woodpecker.client.holds import holding
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader_start import tail
 from woodpecker.codec import export_file as form
@@ -25,6 +26,7 @@ from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Anchor, End, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.metadata.cursors import StoredCursor
 from woodpecker.segments.prefetch import closing
 
 WRITE_BYTES = 4 << 20
@@ -64,6 +66,7 @@ async def export_log(
 
     Every block is verified on the way. The file appears under its name only when it is complete and
     on disk; an existing one is replaced. It begins with the segment that holds the trim point.
+    Retention waits until the export is over, unless the client is read-only [L33].
     Raises:
         NotFound: no such log. Corrupt: it is damaged. InvalidRequest: the path cannot be written.
         Unavailable: a store does not answer, or the log was trimmed faster than it could be read.
@@ -71,7 +74,7 @@ async def export_log(
     """
     target = Path(path)
     export = _Export(env, name, log_id, progress)
-    async with _Output(target) as output:
+    async with _Output(target) as output, holding(env, name, log_id):
         report = await export.write(output)
         await output.finish()
     return report
@@ -89,6 +92,30 @@ def exported_log(path: Path) -> str | None:
             return records.decode_manifest(file.read(size), where=str(path)).name
         except (Corrupt, InvalidRequest):  # damaged, or of a newer version
             return None
+
+
+def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str, str]]:
+    """The first readable seq of an export, and the digest of each ``wanted`` object that it contains.
+
+    Blocks are skipped without being read. Raises: OSError, Corrupt.
+    """
+    earliest, where = 0, str(path)
+    digests: dict[str, str] = {}
+    with path.open("rb") as file:
+        file.seek(len(form.MAGIC))
+        while True:
+            kind, size = form.parse_frame(file.read(form.FRAME_BYTES), where=where)
+            if kind == form.TAIL:
+                return earliest, digests
+            if kind == form.HEAD:
+                head = records.decode_manifest(file.read(size), where=where)
+                earliest = max(head.trim_point, head.anchor.seq)
+            elif kind == form.OBJECT:
+                name, data = form.unpack_named(file.read(size), where=where)
+                if name in wanted:
+                    digests[name] = records.digest_of(data)
+            else:
+                file.seek(size, os.SEEK_CUR)
 
 
 class _Output:
@@ -184,11 +211,13 @@ class _Export:
 
     async def write(self, output: _Output) -> ExportReport:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
+        # Cursors are read before the tail, so that none stands beyond the end of the file.
+        stored = await self._read_cursors()
         self._until = await tail(self._env, self._name, self._log_id)
         manifest, anchor = await self._write_head(output, manifest)
         await self._write_segments(output, manifest)
         objects = await self._write_objects(output, manifest)
-        cursors = await self._write_cursors(output)
+        cursors = await self._write_cursors(output, stored)
         return await self._write_tail(output, manifest, anchor, objects, cursors)
 
     async def _write_head(self, output: _Output, manifest: Manifest) -> tuple[Manifest, Anchor]:
@@ -284,20 +313,24 @@ class _Export:
         count = 0
         async for page in objects.list(prefix):
             for info in page:
-                data, _ = await objects.get(info.key)
+                try:
+                    data, _ = await objects.get(info.key)
+                except NotFound:
+                    continue  # deleted since it was listed
                 named = form.pack_named(info.key.removeprefix(prefix), data)
                 await output.frame(form.OBJECT, named)
                 count += 1
         return count
 
-    async def _write_cursors(self, output: _Output) -> int:
-        count = 0
-        async for stored in cursors_of(self._env).all(self._log_id):
+    async def _read_cursors(self) -> list[StoredCursor]:
+        return await ordinary_cursors(self._env, self._log_id)
+
+    async def _write_cursors(self, output: _Output, cursors: list[StoredCursor]) -> int:
+        for stored in cursors:
             assert stored.cursor is not None
             data = records.encode_cursor(stored.cursor)
             await output.frame(form.CURSOR, form.pack_named(stored.name, data))
-            count += 1
-        return count
+        return len(cursors)
 
     async def _write_tail(
         self, output: _Output, manifest: Manifest, anchor: Anchor, objects: int, cursors: int

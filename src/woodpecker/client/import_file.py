@@ -26,6 +26,7 @@ from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.checksum import Checksum
+from woodpecker.codec.holds import holders_of
 from woodpecker.core.commands import ImportLog, SpillPage
 from woodpecker.core.ids import Kind, State, check_name
 from woodpecker.core.manifest import Anchor, End, Manifest, Options, Segment
@@ -384,7 +385,10 @@ class _Writing:
             elif kind == form.CURSOR:
                 name, data = form.unpack_named(payload, where=where)
                 cursor = records.decode_cursor(data, where=where)
-                await cursors.change(log_id, name, partial(_always, cursor))
+                # Older versions exported holds, and cursors that had moved on during the export.
+                if holders_of(name, cursor) is None:
+                    cursor = replace(cursor, position=min(cursor.position, self._manifest.next_seq))
+                    await cursors.change(log_id, name, partial(_always, cursor))
 
     async def _with_registers(self, segments: list[Segment]) -> Manifest:
         log_id, manifest, history = self._manifest.log_id, self._manifest, self._history

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from woodpecker.client import export as export_module
-from woodpecker.client import reader, retention, salvage, takeover, verify
+from woodpecker.client import holds, reader, retention, salvage, takeover, verify
 from woodpecker.client.cursor import Cursor, find_cursor, list_cursors, open_cursor
 from woodpecker.client.describe import Description, describe
 from woodpecker.client.environment import Environment
@@ -209,6 +209,10 @@ class Log:
         return (
             await self._env.catalog.read(self.name, log_id=self.log_id)
         ).open_segment is not None
+
+    async def is_held(self) -> bool:
+        """Whether a backup or export is copying the log. Keep its ``objects`` until that is over."""
+        return await holds.is_held(self._env, self.log_id)
 
     async def verify(
         self, start: int | None = None, end: int | None = None, *, repair: bool = False

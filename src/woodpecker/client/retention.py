@@ -13,6 +13,8 @@ from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader_start import tail
+from woodpecker.codec.holds import holders_of
+from woodpecker.core import holds
 from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.retention import clocks_agree, is_expired, span_of
@@ -244,6 +246,9 @@ async def _held(env: Environment, manifest: Manifest, before: int) -> tuple[int,
     lowest, holder = before, None
     async for stored in cursors_of(env).all(manifest.log_id):
         assert stored.cursor is not None
+        holders = holders_of(stored.name, stored.cursor)
+        if holders is not None and not holds.active(holders, env.runtime.now_us() // 1000):
+            continue
         if stored.cursor.position < lowest:
             lowest, holder = stored.cursor.position, stored.name
     return lowest, holder

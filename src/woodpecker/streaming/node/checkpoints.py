@@ -3,12 +3,13 @@
 - [C27] The object is durable and was read back before the record names it. The record keeps the two newest; its
   seq only grows, so a stale owner's checkpoint, true but older, changes nothing.
 - [C28] If none is readable and the log does not begin at 0, the pchannel is corrupt: never an empty table.
+- [L33] No checkpoint is deleted while a backup holds the log.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -20,7 +21,7 @@ from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.index import OffsetIndex
+from woodpecker.streaming.node.index import OffsetIndex, delete_unless_held
 from woodpecker.streaming.node.pieces import pieces_of
 
 KEPT = 2
@@ -125,18 +126,19 @@ def name_of(seq: int, token: str) -> str:
     return f"{PREFIX}{seq:020d}-{token}"
 
 
-async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> None:
-    """Delete objects of openers that died before the record named them, or after it forgot them.
+async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
+    """Delete objects that a hold kept, or whose openers died before the record named them.
 
     Only below the oldest checkpoint named: whoever still writes one there is refused by its seq.
+    Returns: False if a hold keeps them, so that this must be called again.
     Raises: Unavailable and the like.
     """
     named = {ref.object for ref in record.checkpoints}
     if len(named) < KEPT:
-        return
+        return True
     bound = name_of(record.checkpoints[-1].seq, "")
     found = [one.name for one in await log.objects.list(PREFIX)]
-    await log.objects.delete(*(name for name in found if name < bound and name not in named))
+    return await delete_unless_held(log, [n for n in found if n < bound and n not in named])
 
 
 async def _unreadable(records: StreamRecords, log: Log) -> str:
@@ -151,19 +153,9 @@ async def _unreadable(records: StreamRecords, log: Log) -> str:
     return ""
 
 
-async def write_checkpoint(
-    records: StreamRecords, log: Log, runtime: Runtime, fold: Fold, name: str, *, is_first: bool
-) -> CheckpointsRecord:
-    """Make ``fold``, which nobody else changes, the newest checkpoint.
-
-    Args:
-        name: of an object that never was there.
-        is_first: of this life: what the one before left as its newest is read again.
-
-    Raises: Unavailable, OutcomeUnknown: try again later. Corrupt: it could not be read back.
-    """
-    data = await in_steps(runtime, encoding(fold))
-    ref = CheckpointRef(
+def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
+    """How a record names the object ``name``, whose bytes ``data`` encode ``fold``."""
+    return CheckpointRef(
         seq=fold.next_seq,
         low=fold.low,
         object=name,
@@ -171,8 +163,37 @@ async def write_checkpoint(
         size=len(data),
         term=fold.term,
     )
+
+
+async def put_checkpoint(log: Log, runtime: Runtime, fold: Fold, name: str) -> CheckpointRef:
+    """Write the object and read it back [C27]. Raises: as ``write_checkpoint``."""
+    data = await in_steps(runtime, encoding(fold))
+    ref = ref_of(fold, name, data)
     await log.objects.put(name, data)
     await _read(log, ref)
+    return ref
+
+
+async def write_checkpoint(
+    records: StreamRecords,
+    log: Log,
+    runtime: Runtime,
+    fold: Fold,
+    name: str,
+    *,
+    is_first: bool,
+    on_leftovers: Callable[[], None],
+) -> CheckpointsRecord:
+    """Make ``fold``, which nobody else changes, the newest checkpoint.
+
+    Args:
+        name: of an object that never was there.
+        is_first: of this life: what the one before left as its newest is read again.
+        on_leftovers: called if old checkpoints stay for ``sweep_checkpoints`` to delete.
+
+    Raises: Unavailable, OutcomeUnknown: try again later. Corrupt: it could not be read back.
+    """
+    ref = await put_checkpoint(log, runtime, fold, name)
     bad = await _unreadable(records, log) if is_first else ""
     dropped: tuple[CheckpointRef, ...] = ()
 
@@ -192,7 +213,9 @@ async def write_checkpoint(
 
     written = await records.change(CHECKPOINTS.key(log.log_id), decide)
     try:
-        await log.objects.delete(*(other.object for other in dropped))
+        if not await delete_unless_held(log, [other.object for other in dropped]):
+            on_leftovers()
     except WoodpeckerError as error:
+        on_leftovers()
         _log.warning("log %s: old checkpoints stay for now: %s", log.name, error)
     return written.record

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from woodpecker import Log
@@ -54,6 +54,7 @@ class OffsetIndex:
         self._fold = fold
         self._marking = Marking(fold.next_seq, dict(fold.offsets))
         self._refs: list[_Ref] | None = None  # sorted; None: not looked for yet
+        self._replaced: set[str] = set()  # parts that are no longer used, and not yet deleted
         self._listing = asyncio.Lock()
         self._cache: OrderedDict[str, Part | None] = OrderedDict()
         self._cached_bytes = 0
@@ -131,6 +132,7 @@ class OffsetIndex:
                     ref.begin: ref for ref in map(_ref_of, names)
                 }  # sorted: the longest is last
                 self._refs = list(newest.values())
+                self._replaced.update(set(names) - {ref.name for ref in self._refs})
         return self._refs
 
     async def _load(self, ref: _Ref) -> Part | None:
@@ -182,7 +184,26 @@ class OffsetIndex:
         old = [ref for ref in refs if ref.begin == new.begin or ref.end <= earliest]
         kept = [ref for ref in refs if ref not in old] + [new]
         self._refs = sorted(kept, key=lambda ref: ref.begin)
-        await self._log.objects.delete(*(ref.name for ref in old if ref.name != new.name))
+        self._replaced.update(ref.name for ref in old)
+        self._replaced.discard(new.name)
+        doomed = sorted(self._replaced)
+        if await delete_unless_held(self._log, doomed):
+            self._replaced.difference_update(doomed)
+
+
+async def delete_unless_held(log: Log, names: Collection[str]) -> bool:
+    """Delete objects that nothing names any more. False: a backup holds the log, so they stay [L33]."""
+    if names:
+        if await log.is_held():
+            return False
+        await log.objects.delete(*names)
+    return True
+
+
+async def drop_parts_beyond(log: Log, tail: int) -> None:
+    """Delete the parts of a restored log that mark entries which the backup does not contain [C36]."""
+    names = [one.name for one in await log.objects.list(PREFIX)]
+    await log.objects.delete(*(name for name in names if _ref_of(name).end > tail))
 
 
 def _ref_of(name: str) -> _Ref:

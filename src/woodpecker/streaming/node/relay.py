@@ -76,7 +76,7 @@ class Relay:
             except WoodpeckerError as error:
                 text = f"this node cannot ask who is coordinator: {error}"
                 raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text)) from error
-            if record is None:
+            if record is None or not record.address:
                 text = "no coordinator has ever run here: start one"
                 raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
             self._address = record.address

@@ -39,7 +39,7 @@ class Upkeep:
         self._idle_seq = 0 if replayed else life.line.fold.next_seq
         self._saved_seq = 0  # of the newest checkpoint of this life
         self._saved_bytes = 0
-        self._is_swept = False  # once in a life: what openers before it left behind
+        self._is_swept = False  # whether no old checkpoints are known to be left
         self._changed_ms: float | None = None  # since when there is something to save
         self._retention = Retention(life)
         self.bytes_s = 0
@@ -81,11 +81,20 @@ class Upkeep:
         await life.index.save(fold, earliest=life.earliest, token=token)
         name = name_of(fold.next_seq, token)
         record = await write_checkpoint(
-            life.tools.records, life.log, life.runtime, fold, name, is_first=not self._saved_seq
+            life.tools.records,
+            life.log,
+            life.runtime,
+            fold,
+            name,
+            is_first=not self._saved_seq,
+            on_leftovers=self._sweep_again,
         )
         self._saved_seq, self._saved_bytes = fold.next_seq, written
         life.counts.add(Counter.STREAM_CHECKPOINTS)
         return record
+
+    def _sweep_again(self) -> None:
+        self._is_swept = False
 
     async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
         """A bug ends the life, not just its upkeep."""
@@ -162,8 +171,7 @@ class Upkeep:
                 record = await self.write_checkpoint()
                 self._changed_ms = None
                 if record is not None and not self._is_swept:
-                    await sweep_checkpoints(life.log, record)
-                    self._is_swept = True
+                    self._is_swept = await sweep_checkpoints(life.log, record)
             await self._retention.apply()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
