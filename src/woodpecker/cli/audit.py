@@ -14,6 +14,7 @@ import typer
 from woodpecker.cli.output import print_json, time_text
 from woodpecker.cli.session import Session
 from woodpecker.cli.times import HINT, moment_of
+from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
 
 if TYPE_CHECKING:
@@ -58,12 +59,12 @@ def audit(
 
 
 def line(event: Event) -> str:
-    """One event for people."""
+    """One event for people. Clients choose parts of it, and must not be able to forge a second line."""
     where = f" at {event.host}" if event.host else ""
     times = f" ({event.count} times)" if event.count > 1 else ""
     refused = f": refused{times}: {event.refused}" if event.refused else times
     what = f"{event.what} {event.name}".strip()
-    return f"{time_text(event.at_us // 1000)}  {event.who}{where}: {what}{refused}"
+    return one_line(f"{time_text(event.at_us // 1000)}  {event.who}{where}: {what}{refused}")
 
 
 async def events(client: Client, start: datetime, *, follow: bool) -> AsyncIterator[Event]:

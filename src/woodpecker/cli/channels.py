@@ -16,7 +16,7 @@ from woodpecker.cli.output import print_facts, print_json, print_table
 from woodpecker.cli.session import Session
 from woodpecker.cli.stream_session import ASK_TIMEOUT_S, with_desk, with_streaming
 from woodpecker.cli.times import whole_seconds
-from woodpecker.core.text import decode_text, lines_of_text
+from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
@@ -181,7 +181,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     del found["epoch"]  # for Kafka's clients only
     attributes, cursors, point = found.pop("attributes"), found.pop("cursors"), found["read_point"]
     found["read_point"] = f"seq {point['seq']}, tick {point['tick']}"
-    found["attributes"] = "\n".join(f"{key}={text}" for key, text in attributes.items())
+    found["attributes"] = "\n".join(one_line(f"{key}={text}") for key, text in attributes.items())
     found["cursors"] = "\n".join(
         f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
     )

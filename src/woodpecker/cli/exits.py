@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 import typer
 
 from woodpecker.cli import usage
+from woodpecker.core.text import visible
 from woodpecker.errors import WoodpeckerError
 
 OK, INTERNAL, USAGE, UNUSABLE = 0, 1, 2, 16
@@ -91,7 +92,7 @@ def _one_line(error: BaseException) -> str:
 def _say(line: str) -> None:
     if Debug.on:
         traceback.print_exc()
-    print(f"woodpecker: {line}", file=sys.stderr)
+    print(f"woodpecker: {visible(line)}", file=sys.stderr)
 
 
 def _drop_stdout() -> None:

@@ -23,6 +23,7 @@ from woodpecker.cli.output import (
 )
 from woodpecker.cli.session import Session
 from woodpecker.core.service_logs import may_be_used, service_of
+from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
@@ -191,7 +192,7 @@ def _print_description(found: Description) -> None:
             "stored": f"{bytes_text(found.bytes)} in {counted(found.segment_count, 'segment')}, "
             f"{found.unsealed_count} of them not sealed yet",
             "storages": "\n".join(found.storages),
-            "attributes": "\n".join(f"{k}={v}" for k, v in found.attributes.items()),
+            "attributes": "\n".join(one_line(f"{k}={v}") for k, v in found.attributes.items()),
             "options": "\n".join(
                 f"{name} = {value}"
                 for name in options.__dataclass_fields__

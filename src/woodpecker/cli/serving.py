@@ -15,6 +15,7 @@ from typing import Any, Protocol, TypeVar
 
 from woodpecker.cli.exits import INTERNAL
 from woodpecker.cli.supervisor import Supervisor
+from woodpecker.core.text import one_line, visible
 from woodpecker.runtime.runtime import SystemRuntime
 
 KILLED = 143
@@ -82,13 +83,24 @@ def _end_for_sure() -> None:
     timer.start()
 
 
+class LogLines(logging.Formatter):
+    """Keeps each message on one line, so that no name which a client chose can forge a line or steer a terminal."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  logging's name
+        return one_line(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        # A traceback may quote such a name too. Indented, it cannot be taken for a message.
+        return visible(super().format(record)).replace("\n", "\n  ")
+
+
 def _log_to_stderr() -> None:
     """A server's log: what it does, with times, instead of the bare warnings of a command."""
     root = logging.getLogger("woodpecker")
     for handler in list(root.handlers):
         root.removeHandler(handler)
     handler = logging.StreamHandler()
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
+    handler.setFormatter(LogLines("%(asctime)s %(levelname)s %(name)s %(message)s"))
     root.addHandler(handler)
     root.setLevel(logging.INFO)
 

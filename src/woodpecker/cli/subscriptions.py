@@ -12,6 +12,7 @@ from woodpecker.cli.commands import Group
 from woodpecker.cli.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.session import Session
 from woodpecker.cli.stream_session import with_streaming
+from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel
@@ -92,8 +93,8 @@ def describe(
             "subscription": cursor,
             "position": f"all below seq {found['seq']}.{found['index']} is acknowledged",
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
-            "holder": found["holder"],
-            "only": "\n".join(wanted),
+            "holder": one_line(found["holder"]),
+            "only": "\n".join(map(one_line, wanted)),
         }
     )
 

@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
-from woodpecker.core.text import visible
+from woodpecker.core.text import one_line
 
 GAP = "   "
 
@@ -17,7 +17,7 @@ def table_lines(
     """The lines of a table. Too wide for ``width``: cells are wrapped between words, if that is enough,
     else each row stands as a block of names and values.
     """
-    cells = [["" if value is None else visible(str(value)) for value in row] for row in rows]
+    cells = [["" if value is None else one_line(str(value)) for value in row] for row in rows]
     columns = list(zip(*cells, strict=True)) if cells else [() for _ in head]
     natural = [max(map(len, [name, *column])) for name, column in zip(head, columns, strict=True)]
     widths = natural if width is None else _fitted(head, columns, natural, width)

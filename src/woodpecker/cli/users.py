@@ -117,7 +117,7 @@ def list_users(ctx: typer.Context) -> None:
     rows = [
         (
             user.name,
-            "\n".join(f"{key.number} of {time_text(key.created_us // 1000)}" for key in user.keys),
+            ", ".join(f"{key.number} of {time_text(key.created_us // 1000)}" for key in user.keys),
             user.certificate,
             ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
         )

@@ -84,6 +84,11 @@ def visible(text: str) -> str:
     )
 
 
+def one_line(text: str) -> str:
+    """Like ``visible``, with line ends and tabs escaped too: for names that a client has chosen."""
+    return visible(text).replace("\n", "\\n").replace("\t", "\\t")
+
+
 class Utf8:
     """Text that comes piece by piece, as UTF-8 without a byte-order mark."""
 

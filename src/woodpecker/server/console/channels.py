@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
@@ -89,14 +91,12 @@ async def _lag(channel: Channel, name: str, count_for_s: float) -> tuple[answers
 
 def _filter_text(where: Where) -> str:
     """As the options of ``woodpecker subscribe``."""
-    parts = [] if where.type is None else [f"--type {where.type}"]
+    words = [] if where.type is None else ["--type", where.type]
     if where.key is not None:
-        parts.append(f"--key {where.key.decode(errors='replace')}")
-    parts += [
-        f"--property {name.decode(errors='replace')}={value.decode(errors='replace')}"
-        for name, value in where.properties
-    ]
-    return " ".join(parts)
+        words += ["--key", where.key.decode(errors="replace")]
+    for name, value in where.properties:
+        words += ["--property", (name + b"=" + value).decode(errors="replace")]
+    return shlex.join(words)
 
 
 def _channel(info: ChannelInfo) -> answers.Channel:
