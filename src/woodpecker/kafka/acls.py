@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from itertools import groupby
 
+from woodpecker.kafka.login import note
 from woodpecker.kafka.tools import Tools
 from woodpecker.kafka.wire.acls_api import (
     Acl,
@@ -65,8 +66,9 @@ async def describe(tools: Tools, request: DescribeAclsRequest) -> DescribeAclsRe
     if guard.is_open or guard.rules is None:
         text = "there are no users: see `woodpecker user`"
         return DescribeAclsResponse(error_code=Error.SECURITY_DISABLED, error_message=text)
-    refusal = guard.refusal(Right.OPERATE, caller=tools.session.caller or Caller())
+    refusal = guard.refusal(Right.OPERATE, "", tools.session.caller or Caller())
     if refusal is not None:
+        note(tools, "list grants", "", refused=refusal.message)
         code = Error.CLUSTER_AUTHORIZATION_FAILED
         return DescribeAclsResponse(error_code=code, error_message=refusal.message)
     return DescribeAclsResponse(resources=list(found(guard.rules, request)))

@@ -65,5 +65,6 @@ async def answer(tools: Tools, request: Request) -> object:
         and type(request.body) not in _BEFORE
         and not tools.guard.is_open
     ):
+        login.note(tools, "connect to Kafka's port", "", refused="a request came before a login")
         raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
     return await _ANSWERS[type(request.body)](tools, request.body)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from woodpecker.core.backoff import delay_ms
 from woodpecker.kafka.connection import Later
 from woodpecker.kafka.coordinator import RunningGroup
-from woodpecker.kafka.groups.values import Beat, Group, may_commit
-from woodpecker.kafka.login import check_group
-from woodpecker.kafka.ports import GroupLog, Reason, Refused, Topic
+from woodpecker.kafka.group_access import GroupAccess, is_readable, topic_error
+from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
+from woodpecker.kafka.groups.values import Beat, Group, Member, may_commit
+from woodpecker.kafka.login import check_group, note
+from woodpecker.kafka.ports import Reason, Refused, Topic
 from woodpecker.kafka.refusals import group_error_of
 from woodpecker.kafka.tools import Tools
 from woodpecker.kafka.wire.errors import Error
@@ -32,6 +34,7 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
+    OffsetDeleteTopic,
     OffsetFetchRequest,
     OffsetFetchResponse,
     PartitionError,
@@ -59,9 +62,10 @@ async def commit(tools: Tools, request: OffsetCommitRequest) -> OffsetCommitResp
     offsets: dict[int, Committed] = {}
     try:
         known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
+        denied = {topic.name: topic_error(tools, topic.name) for topic in request.topics}
         for name, one in asked:
             key = (name, one.partition_index)
-            errors[key] = _commit_error(key, one, known)
+            errors[key] = denied[name] or _commit_error(key, one, known)
             if not errors[key]:
                 offsets[known[key]] = _committed(one)
         error = await _write(tools, request, offsets)
@@ -112,7 +116,9 @@ async def _write(
 
 
 def _errors(
-    topics: Sequence[CommittedTopic], errors: Mapping[tuple[str, int], Error], error: Error
+    topics: Sequence[CommittedTopic | OffsetDeleteTopic],
+    errors: Mapping[tuple[str, int], Error],
+    error: Error,
 ) -> list[TopicErrors]:
     """Of each partition its own, or that of all."""
     return [
@@ -154,7 +160,9 @@ async def _fetch(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchRespon
 
 def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
     failed = {topic.name: dict.fromkeys(topic.partition_indexes) for topic in request.topics or ()}
-    return OffsetFetchResponse(topics=_fetched(failed, error), error_code=error)
+    return OffsetFetchResponse(
+        topics=_fetched(failed, dict.fromkeys(failed, error)), error_code=error
+    )
 
 
 async def _look_up(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:
@@ -166,7 +174,9 @@ async def _look_up(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResp
     else:
         topics = await tools.topics.find(list(asked))
     offsets = await tools.groups.committed(request.group_id)
-    vcids = _vcids(topics)
+    vcids = _vcids([topic for topic in topics if is_readable(tools, topic.name)])
+    # A topic that is hidden from the client is answered like one that does not exist: without an offset.
+    errors = {topic.name: topic_error(tools, topic.name) for topic in topics if topic.name in asked}
     if request.topics is None:
         for (name, index), vcid in vcids.items():
             if vcid in offsets:
@@ -175,11 +185,11 @@ async def _look_up(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResp
         name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
         for name, indexes in asked.items()
     }
-    return OffsetFetchResponse(topics=_fetched(found, Error.NONE))
+    return OffsetFetchResponse(topics=_fetched(found, errors))
 
 
 def _fetched(
-    found: Mapping[str, Mapping[int, Committed | None]], error: Error
+    found: Mapping[str, Mapping[int, Committed | None]], errors: Mapping[str, Error]
 ) -> list[FetchedOffsets]:
     nothing = Committed(offset=-1)
     return [
@@ -191,7 +201,7 @@ def _fetched(
                     committed_offset=(one or nothing).offset,
                     committed_leader_epoch=(one or nothing).leader_epoch,
                     metadata=(one or nothing).metadata,
-                    error_code=error,
+                    error_code=errors.get(name, Error.NONE),
                 )
                 for index, one in offsets.items()
             ],
@@ -206,45 +216,53 @@ def _fetched(
 async def list_groups(tools: Tools, _: ListGroupsRequest) -> ListGroupsResponse:
     """Those at home here; clients ask every broker."""
     groups, caller = [], tools.session.caller or Caller()
+    access = GroupAccess(tools)
+    try:
+        await access.load()
+    except Refused as refused:
+        return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
     for name, running, home in tools.coordinator.all():
         known = home.groups.get(name)
         kind = "" if running is None else running.group.protocol_type
         if not kind and known is not None and known.generation is not None:
             kind = known.generation.protocol_type
         is_there = known is not None or (running is not None and running.group.members)
-        if is_there and tools.guard.group_refusal(name, caller) is None:
+        members = Group() if running is None else running.group
+        is_shown = is_there and not access.is_hidden(members, known)
+        if is_shown and tools.guard.group_refusal(name, caller) is None:
             groups.append(ListedGroup(group_id=name, protocol_type=kind))
     return ListGroupsResponse(groups=groups)
 
 
 async def describe_groups(tools: Tools, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
-    """One that is not there is dead, as Kafka says."""
-    groups = []
+    """One that is not there is dead, as Kafka says, and so is one that is hidden from the client."""
+    groups, access = [], GroupAccess(tools)
     for name in request.groups:
         try:
             check_group(tools, name)
+            await access.load()
             running = tools.coordinator.find(name)
             await running.log.prove()
-            groups.append(_described(name, running))
+            groups.append(_described(name, running, access))
         except Refused as refused:
             groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
     return DescribeGroupsResponse(groups=groups)
 
 
-def _described(name: str, running: RunningGroup) -> DescribedGroup:
-    group = running.group
-    if not group.members and name not in running.log.groups:
+def _described(name: str, running: RunningGroup, access: GroupAccess) -> DescribedGroup:
+    group, stored = running.group, running.log.groups.get(name)
+    if (not group.members and stored is None) or access.is_hidden(group, stored):
         return DescribedGroup(group_id=name, group_state="Dead")
     return DescribedGroup(
         group_id=name,
         group_state=group.phase,
         protocol_type=group.protocol_type,
         protocol_data=group.protocol,
-        members=_members(group),
+        members=_members(group, access.shown_members(group, stored)),
     )
 
 
-def _members(group: Group) -> list[DescribedMember]:
+def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
     return [
         DescribedMember(
             member_id=one.id,
@@ -254,68 +272,77 @@ def _members(group: Group) -> list[DescribedMember]:
             member_metadata=dict(one.protocols).get(group.protocol, b""),
             member_assignment=one.assignment or b"",
         )
-        for one in group.members.values()
+        for one in members
     ]
 
 
 async def delete_groups(tools: Tools, request: DeleteGroupsRequest) -> DeleteGroupsResponse:
     """Only groups without members."""
-    results = []
+    results, access = [], GroupAccess(tools)
     for name in request.groups_names:
         try:
-            error = await _delete(tools, name)
+            error = await _delete(tools, name, access)
         except Refused as refused:
             error = group_error_of(refused)
         results.append(DeletedGroup(group_id=name, error_code=error))
     return DeleteGroupsResponse(results=results)
 
 
-async def _delete(tools: Tools, name: str) -> Error:
-    home = await _without_members(tools, name)
-    if isinstance(home, Error):
-        return home
-    await home.forget(name)
+async def _delete(tools: Tools, name: str, access: GroupAccess) -> Error:
+    running = await _proven(tools, name, access)
+    stored = running.log.groups.get(name)
+    if not access.reads_all(running.group, stored):
+        note(tools, "delete group", name, refused="it reads topics that this user may not read")
+        is_hidden = access.is_hidden(running.group, stored)
+        return Error.GROUP_ID_NOT_FOUND if is_hidden else Error.GROUP_AUTHORIZATION_FAILED
+    if running.group.members:
+        return Error.NON_EMPTY_GROUP
+    if stored is None:
+        return Error.GROUP_ID_NOT_FOUND
+    await running.log.forget(name)
     tools.coordinator.forget(name)
+    note(tools, "delete group", name)
     return Error.NONE
 
 
-async def _without_members(tools: Tools, name: str) -> GroupLog | Error:
+async def _proven(tools: Tools, name: str, access: GroupAccess) -> RunningGroup:
+    """The group as it surely is now. Await nothing between looking at it and changing it. Raises: Refused."""
     check_group(tools, name)
-    running = tools.coordinator.find(name)
-    if running.group.members:
-        return Error.NON_EMPTY_GROUP
-    await running.log.prove()
-    return running.log if name in running.log.groups else Error.GROUP_ID_NOT_FOUND
+    await access.load()
+    await tools.coordinator.find(name).log.prove()
+    return tools.coordinator.find(name)
 
 
 async def delete_offsets(tools: Tools, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
-    """Committed offsets of some partitions."""
-    asked = [
-        (topic.name, one.partition_index) for topic in request.topics for one in topic.partitions
-    ]
+    """Committed offsets of some partitions, in topics to which no member of the group subscribes."""
+    name, access = request.group_id, GroupAccess(tools)
     try:
-        home = await _without_members(tools, request.group_id)
-        if isinstance(home, Error):
-            return OffsetDeleteResponse(error_code=home)
         known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
-        vcids = [known[key] for key in asked if key in known]
-        if vcids:
-            await home.forget(request.group_id, vcids)
+        running = await _proven(tools, name, access)
+        group, stored = running.group, running.log.groups.get(name)
+        if (stored is None and not group.members) or access.is_hidden(group, stored):
+            return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
+        if group.members and group.protocol_type != CONSUMER:
+            return OffsetDeleteResponse(error_code=Error.NON_EMPTY_GROUP)
+        errors = _deletion_errors(tools, request, group, known)
+        allowed = [key for key, error in errors.items() if not error]
+        await running.log.forget(name, [known[key] for key in allowed])
     except Refused as refused:
         return OffsetDeleteResponse(error_code=group_error_of(refused))
-    topics = [
-        TopicErrors(
-            name=topic.name,
-            partitions=[
-                PartitionError(
-                    partition_index=one.partition_index,
-                    error_code=Error.NONE
-                    if (topic.name, one.partition_index) in known
-                    else Error.UNKNOWN_TOPIC_OR_PARTITION,
-                )
-                for one in topic.partitions
-            ],
-        )
-        for topic in request.topics
-    ]
-    return OffsetDeleteResponse(topics=topics)
+    for topic in sorted({topic for topic, _ in allowed}):
+        note(tools, f"delete offsets in {topic} of group", name)
+    return OffsetDeleteResponse(topics=_errors(request.topics, errors, Error.NONE))
+
+
+def _deletion_errors(
+    tools: Tools, request: OffsetDeleteRequest, group: Group, known: Mapping[tuple[str, int], int]
+) -> dict[tuple[str, int], Error]:
+    errors = {}
+    for topic in request.topics:
+        error = topic_error(tools, topic.name)
+        if not error and is_subscribed(group, topic.name):
+            error = Error.GROUP_SUBSCRIBED_TO_TOPIC
+        for one in topic.partitions:
+            key = topic.name, one.partition_index
+            errors[key] = error if key in known else Error.UNKNOWN_TOPIC_OR_PARTITION
+    return errors

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from woodpecker.core.scram import HASHES
 from woodpecker.kafka.connection import Last
-from woodpecker.kafka.ports import Partition, Reason, Refused, Topic
+from woodpecker.kafka.ports import Partition, Reason, Refused, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import (
     SaslAuthenticateRequest,
@@ -55,7 +55,7 @@ async def authenticate(
     try:
         text = _answer(tools, bytes(request.auth_bytes).decode())
     except (refusals.Refused, UnicodeDecodeError) as error:
-        _note(tools, "log in to Kafka's port", "", refused=str(error))
+        note(tools, "log in to Kafka's port", "", refused=str(error))
         code = Error.SASL_AUTHENTICATION_FAILED
         return Last(SaslAuthenticateResponse(error_code=code, error_message=str(error)))
     return SaslAuthenticateResponse(auth_bytes=text.encode())
@@ -81,7 +81,7 @@ def _answer(tools: Tools, text: str) -> str:
 
 def refusal(tools: Tools, right: Right, topic: str) -> Refused | None:
     """Why the client may not do that; None: he may."""
-    found = tools.guard.refusal(right, topic, tools.session.caller)
+    found = tools.guard.refusal(right, topic, tools.session.caller or Caller())
     if found is None:
         return None
     reasons = {refusals.Class.NOT_FOUND: Reason.GONE, refusals.Class.DENIED: Reason.DENIED}
@@ -92,7 +92,7 @@ def check(tools: Tools, right: Right, topic: str) -> None:
     """Raises: Refused: DENIED; GONE: as far as he may know."""
     found = refusal(tools, right, topic)
     if found is not None:
-        _note(tools, right, topic, refused=found.message)
+        note(tools, right, topic, refused=found.message)
         raise found
 
 
@@ -100,11 +100,11 @@ def check_group(tools: Tools, group: str) -> None:
     """Raises: Refused: DENIED: he may not use that group of consumers."""
     found = tools.guard.group_refusal(group, tools.session.caller or Caller())
     if found is not None:
-        _note(tools, "use group", group, refused=found.message)
+        note(tools, "use group", group, refused=found.message)
         raise Refused(Reason.DENIED, found.message)
 
 
-def _note(tools: Tools, what: str, topic: str, *, refused: str = "") -> None:
+def note(tools: Tools, what: str, topic: str, *, refused: str = "") -> None:
     """For the audit trail."""
     caller = replace(tools.session.caller or Caller(), host=tools.session.host)
     tools.guard.note(what, topic, caller=caller, refused=refused)
@@ -123,6 +123,11 @@ class SeenTopics:
         self._tools = tools
         self._topics = tools.topics
 
+    @property
+    def unfiltered(self) -> Topics:
+        """All topics of the service, to decide what this client may do. Never show them to it."""
+        return self._topics
+
     async def list(self) -> Sequence[Topic]:
         return self._seen(await self._topics.list())
 
@@ -132,24 +137,24 @@ class SeenTopics:
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         check(self._tools, Right.MANAGE, name)
         made = await self._topics.create(name, partitions, settings)
-        _note(self._tools, "create topic", name)
+        note(self._tools, "create topic", name)
         return made
 
     async def delete(self, name: str) -> None:
         check(self._tools, Right.MANAGE, name)
         await self._topics.delete(name)
-        _note(self._tools, "delete topic", name)
+        note(self._tools, "delete topic", name)
 
     async def grow(self, name: str, partitions: int) -> Topic:
         check(self._tools, Right.MANAGE, name)
         grown = await self._topics.grow(name, partitions)
-        _note(self._tools, "change topic", name)
+        note(self._tools, "change topic", name)
         return grown
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
         check(self._tools, Right.MANAGE, name)
         changed = await self._topics.configure(name, settings)
-        _note(self._tools, "change topic", name)
+        note(self._tools, "change topic", name)
         return changed
 
     def _seen(self, topics: Iterable[Topic]) -> Sequence[Topic]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from woodpecker.kafka.group_access import check_newcomer
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.login import check_group
 from woodpecker.kafka.ports import Refused
@@ -93,7 +94,9 @@ async def join_group(tools: Tools, request: JoinGroupRequest) -> JoinGroupRespon
             protocols=tuple((one.name, one.metadata) for one in request.protocols),
         )
 
-    joined = await _ask(tools, request.group_id, make, lambda error: Joined(error=error))
+    joined = await _ask(
+        tools, request.group_id, make, lambda error: Joined(error=error), request.member_id
+    )
     return JoinGroupResponse(
         error_code=joined.error,
         generation_id=joined.generation,
@@ -112,11 +115,15 @@ async def _ask(
     group: str,
     make: Callable[[int], Join | Sync | Beat | Leave],
     failed: Callable[[Error], Answer],
+    changing: str | None = None,
 ) -> Answer:
+    """``changing``: the member id in a request that changes who is in the group."""
     if not group:
         return failed(Error.INVALID_GROUP_ID)
     try:
         check_group(tools, group)
+        if changing is not None:
+            await check_newcomer(tools, group, changing)
         return await tools.coordinator.find(group).ask(make)  # type: ignore[return-value]
     except Refused as error:
         return failed(group_error_of(error))
@@ -172,5 +179,5 @@ async def _leave(tools: Tools, group: str, leaving: LeavingMember) -> LeftMember
     return LeftMember(
         member_id=leaving.member_id,
         group_instance_id=leaving.group_instance_id,
-        error_code=await _ask(tools, group, make, Error),
+        error_code=await _ask(tools, group, make, Error, leaving.member_id),
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.kafka.login import open_partition
+from woodpecker.kafka.login import note, open_partition
 from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
@@ -95,6 +95,7 @@ async def delete_records(tools: Tools, request: DeleteRecordsRequest) -> DeleteR
                     tools, Right.MANAGE, topic.name, one.partition_index
                 )
                 answer.low_watermark = await partition.delete_records(one.offset)
+                note(tools, "delete records of", f"{topic.name}:{one.partition_index}")
             except Refused as error:
                 answer.error_code = error_of(error)
             partitions.append(answer)

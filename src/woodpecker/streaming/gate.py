@@ -129,7 +129,7 @@ async def _check_count(guard: Guard, request: requests.CreateChannel, ask: Ask) 
 
 
 async def _create(guard: Guard, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
-    refusal = guard.refusal(Right.MANAGE, request.name)
+    refusal = guard.refusal(Right.MANAGE, request.name, CALLER.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
     if request.exist_ok and guard.sees(request.name):  # opens what is there

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import shlex
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 
 from woodpecker.core import passes
+from woodpecker.core.ids import check_name
 from woodpecker.core.passes import BadPass, Pass
 from woodpecker.core.scram import (
     HASHES,
@@ -26,10 +28,12 @@ from woodpecker.core.scram import (
     salted,
     stored_of,
 )
+from woodpecker.errors import InvalidRequest
 from woodpecker.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import (
     ANYBODY,
+    CLUSTER_USER,
     MEMBER,
     Right,
     Rules,
@@ -45,6 +49,7 @@ from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 
 BEARER, BASIC = "Bearer ", "Basic "
 _OLD_PURPOSE = b"woodpecker.streaming.v1"
+_CLUSTER_SALT = b"woodpecker cluster"
 _KNOWN_GROUPS = 10_000
 _KNOWN_PASSWORDS = 1_000  # remembered, since each takes a millisecond to check
 
@@ -71,8 +76,11 @@ class Caller:
 
 
 INSIDE = Caller(who=MEMBER, is_inner=True)
-CALLER: ContextVar[Caller] = ContextVar("caller", default=INSIDE)
-"""For whom something is done; transports set it for everything that a call begins."""
+CALLER: ContextVar[Caller] = ContextVar("caller")
+"""For whom something is done; transports set it for everything that a call begins.
+
+It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
+"""
 
 
 class Guard:
@@ -92,6 +100,7 @@ class Guard:
             bytes, tuple[StoredKey, str]
         ] = {}  # by secret; and the token of older versions
         self._passwords: dict[bytes, Caller] = {}
+        self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
         self._groups: dict[tuple[str, str], bool] = {}  # by who asks, and name
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
@@ -133,12 +142,12 @@ class Guard:
         """Whether whoever comes is let in, and may do everything."""
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
-    def refusal(self, right: Right, name: str = "", caller: Caller | None = None) -> Refusal | None:
+    def refusal(self, right: Right, name: str, caller: Caller) -> Refusal | None:
         """Why ``caller`` may not do that to the channel ``name``; None: he may.
 
         NOT_FOUND: as far as he may know there is no such channel. DENIED: he has no such right.
         """
-        who = (caller or CALLER.get()).who
+        who = caller.who
         if who.is_member:
             return None
         if self.rules is None:
@@ -149,19 +158,18 @@ class Guard:
         if verdict is Verdict.UNSEEN:
             return Refusal(kind=Class.NOT_FOUND, message=f"there is no channel {name!r}")
         what = f"{right} {name!r}" if name else "operate this service"
-        command = f"woodpecker user grant {who.user or 'USER'} {right} {name}".strip()
-        text = f"{who} may not {what}: ask for `{command}`"
+        text = f"{who} may not {what}: {_advice(who, right, name)}"
         return Refusal(kind=Class.DENIED, message=text)
 
     def check(self, right: Right, name: str = "") -> None:
         """Raises: Refused: as ``refusal`` says of who asks."""
-        refusal = self.refusal(right, name)
+        refusal = self.refusal(right, name, CALLER.get())
         if refusal is not None:
             raise Refused(refusal)
 
     def sees(self, name: str) -> bool:
         """Whether who asks may know of the channel ``name``."""
-        refusal = self.refusal(Right.READ, name)
+        refusal = self.refusal(Right.READ, name, CALLER.get())
         return refusal is None or refusal.kind is Class.DENIED
 
     def group_refusal(self, group: str, caller: Caller) -> Refusal | None:
@@ -176,7 +184,7 @@ class Guard:
             self._groups[key] = may_use_group(self.rules, who, group)
         if self._groups[key]:
             return None
-        text = f"{who} may not use group {group!r}: ask for `woodpecker user grant {who.user} read {group}`"
+        text = f"{who} may not use group {group!r}: {_advice(who, Right.READ, group)}"
         return Refusal(kind=Class.DENIED, message=text)
 
     def is_current(self, caller: Caller) -> bool:
@@ -296,12 +304,44 @@ class Guard:
             start = begin(first)
         except ScramError as error:
             raise Refused(Refusal(kind=Class.DENIED, message=str(error))) from error
+        if start.user.partition(":")[0] == CLUSTER_USER:
+            asked = challenge(start, _CLUSTER_SALT, self._runtime.token())
+            return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
         user = self._user(start.user)
         # one who is not there is answered likewise, so that nobody learns who is
         salt = hashlib.sha256(self._secret_salt + start.user.encode()).digest()[: passes.SALT_BYTES]
         salt = user.salt if user is not None and user.keys else salt
         asked = challenge(start, salt, self._runtime.token())
         return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
+
+    def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Caller]]:
+        """Each key that is valid for a SCRAM login as ``name``, and the caller that it stands for."""
+        first, _, acting_as = name.partition(":")
+        if first != CLUSTER_USER:
+            user = self._user(name)
+            for key in () if user is None else user.keys:
+                stored = getattr(key, hash_name)
+                yield stored, Caller(who=Who(user=name), key=stored.stored)
+            return
+        user = self._user(acting_as)
+        for secret in self._keyring.all:
+            stored = self._scram_key_of(secret, hash_name)
+            if not acting_as:
+                member = passes.stored_pass(passes.member_pass(secret))
+                yield stored, Caller(who=MEMBER, key=member.stored)
+            elif user is not None and user.keys:
+                yield stored, Caller(who=Who(user=user.name), key=user.keys[0].sha256.stored)
+
+    def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
+        """Remembered, so that strangers who try to log in cannot keep the event loop busy."""
+        if (secret, hash_name) not in self._scram_secrets:
+            valid = self._keyring.all
+            known = {key: one for key, one in self._scram_secrets.items() if key[0] in valid}
+            known[secret, hash_name] = stored_of(
+                salted(secret, _CLUSTER_SALT, hash_name), hash_name
+            )
+            self._scram_secrets = known
+        return self._scram_secrets[secret, hash_name]
 
     @property
     def _secret_salt(self) -> bytes:
@@ -336,15 +376,13 @@ class ScramLogin:
 
     def finish(self, final: str) -> tuple[Caller, str]:
         """Who it is, and the server's last message. Raises: Refused: DENIED."""
-        name, rules = self.asked.start.user, self.guard.rules
-        user = None if rules is None else rules.users.get(name)
-        for key in () if user is None else user.keys:
-            stored = getattr(key, self.hash_name)
+        name = self.asked.start.user
+        for stored, caller in self.guard.scram_keys(name, self.hash_name):
             try:
                 proven = self.asked.check(final, [stored], self.hash_name)
             except ScramError:
                 continue
-            return Caller(who=Who(user=name), key=stored.stored), proven.text
+            return caller, proven.text
         raise _denied(name)
 
 
@@ -358,7 +396,20 @@ def passes_of(keyring: Keyring) -> list[Pass]:
     return [passes.member_pass(secret) for secret in keyring.all]
 
 
+def _advice(who: Who, right: Right, name: str) -> str:
+    """How to get a missing permission. The name comes from a client, and an administrator may paste the command."""
+    words = ["woodpecker", "user", "grant", who.user or "USER", right]
+    if name:
+        try:
+            words.append(check_name(name, "channel"))
+        except InvalidRequest:
+            return f"ask for a grant to {right} a prefix of that name"
+    return f"ask for `{shlex.join(words)}`"
+
+
 def _wrong_key(name: str) -> str:
+    if name == CLUSTER_USER:
+        return "that is not a secret of this cluster; `woodpecker cluster secret` prints one"
     return f"there is no user {name!r} with that key; `woodpecker user list` shows who has which"
 
 

@@ -14,12 +14,13 @@ from typing import Any, Protocol
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import Guard, token_of
+from woodpecker.streaming.guard import Caller, Guard, token_of
 
 LIFE_MS = 12 * 3_600_000.0
 MOST_LOGINS = 1_000
 WRONG_KEY_MS = 1_000.0  # to wait after a wrong key: guessing takes for ever
 LOGIN = "login"
+LOG_IN = "log in"  # in the audit trail
 BEARER, BASIC = "Bearer ", "Basic "
 
 Visitor = Any
@@ -27,6 +28,12 @@ Visitor = Any
 
 VISITOR: ContextVar[Visitor] = ContextVar("visitor", default=None)
 """For whom a route works; None: everybody may see everything."""
+
+
+def visiting_user() -> str:
+    """The name of the user for whom a route works; "": the visitor may see everything."""
+    visitor = VISITOR.get()
+    return visitor.who.user if isinstance(visitor, Caller) else ""
 
 
 class TurnedAway(Exception):
@@ -86,12 +93,12 @@ class UsersOnly:
 
     def refusal(self, right: Right, name: str, visitor: Visitor) -> Refusal | None:
         """See ``Gate``."""
-        return self._guard.refusal(right, name, visitor)
+        return self._guard.refusal(right, name, visitor or Caller())
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """See ``Gate``."""
-        if visitor is not None:
-            self._guard.note(f"{what} in the console", name, caller=visitor, refused=refused)
+        what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
+        self._guard.note(what, name, caller=visitor or Caller(), refused=refused)
 
 
 OWNER = "owner"
@@ -167,6 +174,7 @@ class Reception:
         except ValueError:
             raise TurnedAway(LOGIN, "the header authorization cannot be read") from None
         except Refused as error:
+            gate.note(LOG_IN, "", None, error.refusal.message)
             await self._runtime.sleep_ms(WRONG_KEY_MS)
             raise TurnedAway(LOGIN, error.refusal.message) from None
 
@@ -181,6 +189,15 @@ class Reception:
         if refusal is not None:
             gate.note(str(right), name, visitor, refusal.message)
             raise TurnedAway(str(refusal.kind), refusal.message)
+
+    def check_reads_everything(self, log: str) -> None:
+        """Raises: TurnedAway: ``VISITOR`` may not read every channel, as this log of the service requires."""
+        gate, visitor = self._find_gate(), VISITOR.get()
+        # Only the grant "*" fits the name "*".
+        if not gate.is_open and gate.refusal(Right.READ, "*", visitor) is not None:
+            text = f"log {log!r} holds data of all channels: reading it takes a grant to read '*'"
+            gate.note("read log", log, visitor, text)
+            raise TurnedAway(str(Class.DENIED), text)
 
     def note(self, what: str, name: str, visitor: Visitor) -> None:
         """He did that."""

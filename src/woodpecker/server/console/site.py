@@ -27,7 +27,7 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import door
-from woodpecker.server.console.answers import Error, Problem, Tail
+from woodpecker.server.console.answers import Change, Error, Problem, Tail
 from woodpecker.server.console.gate import VISITOR, TurnedAway, Visitor
 from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.routes import ROOT, ROUTES, STREAM_TYPE, Route, document
@@ -162,7 +162,8 @@ class Visit:
         VISITOR.set(self._visitor)
         if not self._route.is_stream:
             answer = await self._route.work(self._sight, self._wanted)
-            if self._route.method != "GET":
+            is_preview = isinstance(answer, Change) and not answer.is_done
+            if self._route.method != "GET" and not is_preview:
                 what = self._route.work.__name__.replace("_", " ")
                 self._sight.reception.note(what, getattr(self._wanted, "name", ""), self._visitor)
             return answer

@@ -25,6 +25,10 @@ MOST_GRANTS = 100  # of a user
 MOST_SECRETS = 2  # that the cluster made itself
 MOST_KEYS = 2  # of a user: an old one goes on while programs get the new one
 
+# The SCRAM user whose password is a secret of the cluster. No real user's name begins with "_".
+# "_cluster:ann" has the permissions of user ann, which is how the console asks for its visitors.
+CLUSTER_USER = "_cluster"
+
 
 class Right(StrEnum):
     """What can be granted."""

@@ -267,16 +267,16 @@ class StreamingNode:
             raise Refused(Refusal(kind=Class.INVALID, message=text))
         name = request.pchannel  # type: ignore[attr-defined]  # all of these have one
         life = self.life_of(name)
-        asked = Visitor(self._tools.guard).check(request, life.line.fold)
-        return await _ANSWERS[type(request)](life, asked)
+        visitor = Visitor(self._tools.guard)
+        reply = await _ANSWERS[type(request)](life, visitor.check(request, life.line.fold))
+        visitor.note_done(request, life.line.fold)
+        return reply
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
-        life, guard = self.life_of(request.pchannel, request.term), self._tools.guard
-        visitor, channel = Visitor(guard), life.line.fold.vchannels.get(request.vcid)
+        life, visitor = self.life_of(request.pchannel, request.term), Visitor(self._tools.guard)
         visitor.check(request, life.line.fold)
         written = await append_control(life, request)
-        if request.kind == "vc-trim" and channel is not None:
-            guard.note("trim channel", channel.name, caller=visitor.caller)
+        visitor.note_done(request, life.line.fold)
         return written
 
     def _assign(self, request: requests.Assign) -> frames.PchannelStatus:

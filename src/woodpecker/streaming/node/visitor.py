@@ -62,7 +62,7 @@ class Visitor:
                 refusal = (
                     self.problem(Right.READ, fold, vcid)
                     if vcid
-                    else self._guard.refusal(Right.OPERATE, caller=self.caller)
+                    else self._guard.refusal(Right.OPERATE, "", self.caller)
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Right.MANAGE, fold, vcid)
@@ -75,3 +75,17 @@ class Visitor:
         if refusal is not None:
             raise Refused(refusal)
         return request
+
+    def note_done(self, request: Request[Any], fold: Fold) -> None:
+        """Add a request that has succeeded to the audit trail, if it drops messages or a subscription's position."""
+        match request:
+            case requests.AppendControl(kind="vc-trim", vcid=vcid):
+                what = "trim channel"
+            case requests.CommitCursor(reset=True, vcid=vcid):
+                what = f"reset subscription {request.cursor} of"
+            case requests.DeleteCursor(vcid=vcid):
+                what = f"delete subscription {request.cursor} of"
+            case _:
+                return
+        if vcid in fold.vchannels:
+            self._guard.note(what, fold.vchannels[vcid].name, caller=self.caller)

@@ -56,12 +56,14 @@ class Services:
 
     def stream(self, kind: StreamKind) -> Serve:
         """What serves streams of this kind. Raises: Refused(INVALID): nobody here."""
+        # Asked for every kind of stream: none is served to a caller whom the transport has not identified.
+        is_member = self.guard is None or CALLER.get().who.is_member
         if self.handler is not None and kind is StreamKind.PRODUCE:
             return self.handler.produce
         if self.handler is not None and kind is StreamKind.CONSUME:
             return self.handler.consume
         if self.manager is not None and kind is StreamKind.STATUS:
-            if self.guard is not None and not (self.guard.is_open or CALLER.get().who.is_member):
+            if self.guard is not None and not (self.guard.is_open or is_member):
                 raise members_only()
             return self.manager.status
         if self.assignment is not None and kind is StreamKind.DISCOVER:

@@ -1,0 +1,45 @@
+"""A transport that forgets to say who is calling admits nobody."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from types import SimpleNamespace
+
+import pytest
+
+from woodpecker.keyring import Keyring
+from woodpecker.streaming import requests
+from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.guard import Guard
+from woodpecker.streaming.transport.services import Services, StreamKind
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+
+
+def guarded(served):
+    async def serve(request):
+        served.append(request)
+
+    server = SimpleNamespace(
+        assign=serve, discover=serve, produce=serve, consume=serve, status=serve
+    )
+    runtime = VirtualRuntime()
+    guard = Guard(Keyring(runtime=runtime), runtime, users.with_user(Rules(), "ann"))
+    return Services(handler=server, manager=server, assignment=server, guard=guard)
+
+
+@on_virtual_time
+async def test_no_request_is_answered():
+    served = []
+    answer = guarded(served).answer(requests.DeleteChannel(name="orders", request="r"))
+    with pytest.raises(LookupError, match="caller"):
+        await asyncio.create_task(answer, context=Context())
+    assert served == []
+
+
+@pytest.mark.parametrize("kind", StreamKind)
+@on_virtual_time
+async def test_no_stream_is_served(kind):
+    with pytest.raises(LookupError, match="caller"):
+        Context().run(guarded([]).stream, kind)
