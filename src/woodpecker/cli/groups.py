@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
@@ -11,8 +12,10 @@ import typer
 from woodpecker.cli.commands import Group
 from woodpecker.cli.output import print_facts, print_json, print_table
 from woodpecker.cli.session import Session, run
+from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
+    from woodpecker.kafka.client import Login
     from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, Place
 
 T = TypeVar("T")
@@ -59,9 +62,8 @@ def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> Non
     if session.is_json:
         print_json(_facts(found))
         return
-    print_facts(
-        {"group": group, "state": found.state, "members": "\n".join(found.clients) or "none"}
-    )
+    members = "\n".join(map(one_line, found.clients)) or "none"
+    print_facts({"group": one_line(group), "state": found.state, "members": members})
     rows = [
         (one.topic, one.partition, one.offset, one.end, one.messages, _seconds(one.seconds))
         for one in found.partitions
@@ -82,9 +84,8 @@ def reset(
     """Let a group go on from POSITION in a topic. Stop its consumers first."""
     session: Session = ctx.obj
     session.writable()
-    name, colon, number = topic.partition(":")
-    partition = int(number) if colon and number.isascii() and number.isdigit() else None
-    if colon and partition is None:
+    name, partition = partition_of(topic)
+    if ":" in name:
         raise typer.BadParameter(f"{topic!r}: give TOPIC or TOPIC:PARTITION")
     time_ms, offset = place_of(position)
 
@@ -93,16 +94,23 @@ def reset(
         return is_new, await admin.reset(group, name, time_ms, offset, partition)
 
     is_new, found = _with_admin(session, kafka, work)
+    shown = one_line(group)
+    for (_, index), at in sorted(found.items()):
+        if offset is not None and at != offset:
+            edge = "ends" if at < offset else "begins"
+            print(
+                f"partition {index} {edge} at offset {at}, which is used instead", file=sys.stderr
+            )
     if is_new:  # perhaps a typo
         print(
-            f"there was no group {group}: it is new; `woodpecker group list` shows the others",
+            f"there was no group {shown}: it is new; `woodpecker group list` shows the others",
             file=sys.stderr,
         )
     if session.is_json:
         print_json([_place(place, at) for place, at in found.items()])
         return
     for (_, index), at in sorted(found.items()):
-        print(f"group {group} goes on from offset {at} in partition {index} of {name}")
+        print(f"group {shown} goes on from offset {at} in partition {index} of {name}")
 
 
 def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
@@ -113,7 +121,13 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
     if session.is_json:
         print_json({"group": group, "deleted": True})
     else:
-        print(f"group {group} is deleted")
+        print(f"group {one_line(group)} is deleted")
+
+
+def partition_of(text: str) -> tuple[str, int | None]:
+    """Topic and partition of ``TOPIC:PARTITION``; any other text is a topic with all its partitions."""
+    name, _, number = text.rpartition(":")
+    return (name, int(number)) if name and number.isascii() and number.isdigit() else (text, None)
 
 
 def place_of(text: str) -> tuple[int | None, int | None]:
@@ -129,7 +143,9 @@ def place_of(text: str) -> tuple[int | None, int | None]:
     moment = moment_of(text)
     if moment is None:
         raise InvalidRequest(f"POSITION {text!r}: use earliest, latest, an offset, or {HINT}")
-    return int(moment.timestamp() * 1000), None
+    time_ms = round(moment.timestamp() * 1000)
+    # Kafka gives negative times other meanings, and nothing is older than 1970.
+    return (time_ms if time_ms > 0 else EARLIEST), None
 
 
 def _with_admin(
@@ -141,10 +157,27 @@ def _with_admin(
         from woodpecker.rpc.tls import client_context
 
         brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
-        async with GroupAdmin(brokers, tls=client_context(session.access)) as admin:
+        tls, logins = client_context(session.access), await _logins(session)
+        async with GroupAdmin(brokers, tls=tls, logins=logins) as admin:
             return await work(admin)
 
     return run(main())
+
+
+async def _logins(session: Session) -> list[Login]:
+    """With the key or secret that was given, or else with the secrets in the store, if there is one."""
+    from woodpecker.app_streaming import access_of
+    from woodpecker.errors import WoodpeckerError
+    from woodpecker.kafka.client import logins_of
+    from woodpecker.keyring import Keyring
+
+    keyring = Keyring(session.access)
+    if not keyring.key and not keyring.given:
+        # --kafka needs no store. If the broker wants a login, its refusal says what to give.
+        with suppress(WoodpeckerError):
+            async with session.connect(reads=True) as store:
+                keyring.keep((await access_of(store).load()).secrets)
+    return logins_of(keyring.key, keyring.all)
 
 
 async def _on_record(session: Session) -> list[tuple[str, int]]:

@@ -90,10 +90,11 @@ class _Service:
     async def connect(self, timeout_s: float = 10.0) -> StreamingClient:
         """Raises: Unavailable: none is on record."""
         from woodpecker.app_streaming import addresses_of, make_dialer
+        from woodpecker.cli.stream_session import access_from_store
         from woodpecker.runtime.runtime import SystemRuntime
         from woodpecker.streaming.client.client import StreamingClient
 
-        dialer = make_dialer(SystemRuntime(), self._access)
+        dialer = make_dialer(SystemRuntime(), await access_from_store(self._store, self._access))
         addresses = await addresses_of(self._store)
         return StreamingClient(dialer, addresses, timeout_s=timeout_s, name="console")
 

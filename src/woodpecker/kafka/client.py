@@ -5,17 +5,50 @@ from __future__ import annotations
 import asyncio
 import itertools
 import ssl
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Self
 
-from woodpecker.errors import Unavailable
+from woodpecker.core.passes import user_pass
+from woodpecker.core.scram import ClientStart, ScramError
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request
+from woodpecker.kafka.wire.session_api import (
+    ApiVersionsRequest,
+    SaslAuthenticateRequest,
+    SaslHandshakeRequest,
+)
 from woodpecker.kafka.wire.tables import Malformed, decode
+from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.access import CLUSTER_USER
 
 TIMEOUT_S = 30.0
+MECHANISM = "SCRAM-SHA-256"
 _CORRELATION_BYTES = 4
 _BY_REQUEST = {api.request: api for api in APIS.values()}
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """A user name and password for SCRAM, which proves the password without sending it."""
+
+    user: str
+    password: bytes = field(repr=False)
+
+
+def logins_of(key: str, secrets: Sequence[bytes], *, acting_as: str = "") -> list[Login]:
+    """The logins to try: that of a user's ``USER:KEY`` if there is one, else one for each of the cluster's secrets.
+
+    ``acting_as``: the secrets give only this user's permissions. Raises: InvalidRequest: the key is malformed.
+    """
+    if key and not acting_as:
+        return [Login(user_pass(key).user, key.strip().rpartition(":")[2].encode())]
+    name = f"{CLUSTER_USER}:{acting_as}" if acting_as else CLUSTER_USER
+    return [Login(name, secret) for secret in secrets]
 
 
 class KafkaClient:
@@ -56,6 +89,23 @@ class KafkaClient:
         if self._writer is not None:
             self._writer.close()
 
+    async def log_in(self, login: Login, nonce: str) -> None:
+        """Log in with SCRAM. Raises: InvalidRequest: the broker refuses, and the connection is of no further use."""
+        if (await self.ask(SaslHandshakeRequest(mechanism=MECHANISM))).error_code:
+            raise InvalidRequest(f"the Kafka server at {self.address} does not offer {MECHANISM}")
+        start = ClientStart(user=login.user, nonce=nonce)
+        try:
+            final = start.answer(await self._exchange(start.text), login.password)
+            final.check(await self._exchange(final.text))
+        except ScramError as error:
+            raise InvalidRequest(f"cannot log in to Kafka at {self.address}: {error}") from None
+
+    async def _exchange(self, text: str) -> str:
+        answer = await self.ask(SaslAuthenticateRequest(auth_bytes=text.encode()))
+        if answer.error_code:
+            raise ScramError(answer.error_message or f"error {answer.error_code}")
+        return bytes(answer.auth_bytes).decode(errors="replace")
+
     async def ask(self, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
         """The answer to a request, in the highest version that we know unless one is given."""
         assert self._reader is not None
@@ -76,3 +126,39 @@ class KafkaClient:
             return decode(api.response, version, data[_CORRELATION_BYTES:])
         except Malformed as error:
             raise Unavailable(f"{self.address} does not speak Kafka's protocol: {error}") from error
+
+
+async def connect(
+    stack: AsyncExitStack,
+    address: tuple[str, int],
+    logins: Sequence[Login],
+    runtime: Runtime,
+    tls: ssl.SSLContext | None = None,
+) -> KafkaClient:
+    """A connection that the broker serves, closed with ``stack``.
+
+    It uses the first login that is accepted, or else none, because an open broker need not know any of them.
+    Raises: Unavailable. InvalidRequest: the broker wants a login and accepts none of these.
+    """
+    refused = None
+    for login in logins:
+        client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
+        try:
+            await client.log_in(login, runtime.token())
+        except InvalidRequest as error:
+            refused = refused or error
+        else:
+            return client
+    client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
+    # Kafka's protocol has no error for a missing login: a broker tells its versions, and then hangs up.
+    await client.ask(ApiVersionsRequest())
+    try:
+        await client.ask(MetadataRequest(topics=[]))
+    except Unavailable as error:
+        if not isinstance(error.__cause__, EOFError | ConnectionError):
+            raise
+        raise refused or InvalidRequest(
+            f"the Kafka server at {client.address} wants a login: give a user's key with WOODPECKER_KEY, "
+            "the cluster's secret with WOODPECKER_SECRET_FILE, or its store with --store"
+        ) from None
+    return client

@@ -7,11 +7,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Self
 
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
+from woodpecker.kafka.client import KafkaClient, Login, connect
 from woodpecker.kafka.records import read_head, unpack
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
@@ -39,6 +40,7 @@ from woodpecker.runtime.runtime import Runtime, SystemRuntime
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a whole batch comes, however large it is
 DEAD = "Dead"
+CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
 Address = tuple[str, int]
 Place = tuple[str, int]  # topic, partition
@@ -89,6 +91,7 @@ class GroupAdmin:
 
     Args:
         brokers: addresses of which one is enough.
+        logins: tried in order at each broker.
     """
 
     def __init__(
@@ -97,7 +100,9 @@ class GroupAdmin:
         *,
         tls: ssl.SSLContext | None = None,
         runtime: Runtime | None = None,
+        logins: Sequence[Login] = (),
     ) -> None:
+        self._logins = logins
         self._brokers = list(brokers)
         self._tls = tls
         self._runtime = runtime or SystemRuntime()
@@ -105,7 +110,15 @@ class GroupAdmin:
         self._clients: dict[Address, KafkaClient] = {}
 
     async def __aenter__(self) -> Self:
-        """Find all brokers."""
+        """Find all brokers. Raises: InvalidRequest: no login is accepted."""
+        try:
+            await self._find_brokers()
+        except BaseException:
+            await self._stack.aclose()
+            raise
+        return self
+
+    async def _find_brokers(self) -> None:
         for broker in self._brokers:
             try:
                 answer = await self._ask(broker, MetadataRequest(topics=[]))
@@ -115,7 +128,6 @@ class GroupAdmin:
                 continue
             self._brokers = [(one.host, one.port) for one in answer.brokers]
             break
-        return self
 
     async def __aexit__(
         self,
@@ -129,7 +141,9 @@ class GroupAdmin:
         """All groups, by name."""
         names: set[str] = set()
         for broker in self._brokers:
-            names |= {one.group_id for one in (await self._ask(broker, ListGroupsRequest())).groups}
+            listed = await self._ask(broker, ListGroupsRequest())
+            _check(listed.error_code, "all groups")
+            names |= {one.group_id for one in listed.groups}
         return [await self.describe(name) for name in sorted(names)]
 
     async def exists(self, group: str) -> bool:
@@ -155,7 +169,7 @@ class GroupAdmin:
     ) -> dict[Place, int]:
         """Let a group without members go on from an offset, or from a time (ms, EARLIEST, LATEST).
 
-        Returns: the offsets, by topic and partition. Raises: NotFound; Conflict: it has members.
+        Returns: the offsets, by topic and partition. Raises: as ``places``; Conflict: it has members.
         """
         wanted = await self.places(topic, time, offset, partition)
         await self._commit(group, topic, wanted)
@@ -164,7 +178,10 @@ class GroupAdmin:
     async def places(
         self, topic: str, time: int | None, offset: int | None, partition: int | None = None
     ) -> dict[Place, int]:
-        """The offsets that ``reset`` would commit. Raises: NotFound."""
+        """The offsets that ``reset`` would commit; a partition that is shorter than ``offset`` gets its end.
+
+        Raises: NotFound; OutOfRange: the offset lies beyond the end of every partition.
+        """
         places = [place for place in await self._leaders([topic]) if partition in (None, place[1])]
         if not places:
             what = "topic" if partition is None else f"partition {partition} of topic"
@@ -173,6 +190,9 @@ class GroupAdmin:
         if offset is None:
             assert time is not None
             found = await self._offsets(places, time)
+        elif offset > (end := max(ends.values(), default=0)):
+            text = f"offset {offset} lies beyond the end of {topic!r}, which is {end}"
+            raise OutOfRange(f"{text}: {_instead_of(offset)}", tail=end)
         else:
             begins = await self._offsets(places, EARLIEST)
             found = {place: min(max(offset, begins[place]), ends[place]) for place in places}
@@ -194,8 +214,9 @@ class GroupAdmin:
 
     async def _ask(self, broker: Address, request: Any) -> Any:  # noqa: ANN401  any message
         if broker not in self._clients:
-            client = KafkaClient(*broker, tls=self._tls)
-            self._clients[broker] = await self._stack.enter_async_context(client)
+            self._clients[broker] = await connect(
+                self._stack, broker, self._logins, self._runtime, self._tls
+            )
         return await self._clients[broker].ask(request)
 
     async def _home(self, group: str) -> Address:
@@ -223,7 +244,8 @@ class GroupAdmin:
         )
         answer = await self._ask(await self._home(group), request)
         for one in answer.topics[0].partitions:
-            _check(one.error_code, group)
+            is_of_topic = one.error_code == Error.TOPIC_AUTHORIZATION_FAILED
+            _check(one.error_code, topic if is_of_topic else group)
 
     async def _progress(self, committed: dict[Place, int]) -> list[Progress]:
         ends = await self._offsets(committed, LATEST)
@@ -300,6 +322,15 @@ class GroupAdmin:
         return None if time_ms is None else max(self._runtime.now_us() / 1e6 - time_ms / 1000, 0.0)
 
 
+def _instead_of(offset: int) -> str:
+    """What to type instead. A number far beyond the end was often meant as a time."""
+    for time_ms in (offset, offset * 1000):
+        if time_ms in CENTURY_MS:
+            moment = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+            return f"if that is a time, write it as {moment.replace('+00:00', 'Z')}"
+    return "use `latest` to skip everything, or write a date as 2026-01-31"
+
+
 def _missing(group: str) -> NotFound:
     return NotFound(f"there is no consumer group {group!r}: see `woodpecker group list`")
 
@@ -314,7 +345,14 @@ def _check(code: int, what: str) -> None:
         raise Conflict(f"group {what!r} has members: stop its consumers first")
     if code == Error.INVALID_GROUP_ID:
         raise InvalidRequest(f"{what!r} is no name of a group")
-    raise Unavailable(f"{what}: the broker answered {_name(code)}; try again")
+    if code == Error.TOPIC_AUTHORIZATION_FAILED:
+        raise InvalidRequest(f"this user may not read topic {what!r}: see `woodpecker user grant`")
+    if code == Error.GROUP_AUTHORIZATION_FAILED:
+        raise InvalidRequest(
+            f"this user may not do that to group {what!r}: it takes a grant to read the group's topics, "
+            "and its name if another user was granted that; see `woodpecker user grant`"
+        )
+    raise Unavailable(f"{what!r}: the broker answered {_name(code)}; try again")
 
 
 def _name(code: int) -> str:

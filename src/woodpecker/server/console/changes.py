@@ -9,16 +9,18 @@ import shlex
 from collections.abc import Sequence
 
 from woodpecker.cli.consuming import start_of
-from woodpecker.cli.groups import place_of
+from woodpecker.cli.groups import partition_of, place_of
 from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
 from woodpecker.server.console.commands import run
+from woodpecker.server.console.gate import VISITOR
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.sight import Sight
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.standing import SubscriptionState
+from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.values import Position
 
 COUNT_MS = 2_000.0  # for what a reset repeats or skips
@@ -79,14 +81,18 @@ async def reset_group(sight: Sight, asked: ResettingGroup) -> Change:
     place = [asked.name, asked.topic, asked.to]
     is_odd = any(text.startswith("-") for text in place)  # Kafka's names may be anything
     words = ["group", "reset", *(["--"] if is_odd else []), *place]
-    if asked.confirm:
-        return await _do(sight, words, asked.name, asked.confirm)
+    topic, partition = partition_of(asked.topic)
+    sight.reception.check(Right.READ, topic, VISITOR.get())
     admin = await admin_of(sight)
     if admin is None:
         raise NotFound("Kafka's clients are not served here")
     async with admin:
+        if asked.confirm:
+            # The command runs with the cluster's secret. This raises if the visitor may not use the group.
+            await admin.exists(asked.name)
+            return await _do(sight, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
-        wanted = await admin.places(asked.topic, time_ms, offset)
+        wanted = await admin.places(topic, time_ms, offset, partition)
     now = {(part.topic, part.partition): part.offset for part in group.partitions}
     steps = [at - now.get(place, at) for place, at in wanted.items()]
     again, skipped = -sum(min(step, 0) for step in steps), sum(max(step, 0) for step in steps)

@@ -114,4 +114,5 @@ def _in_bounds(value: int) -> int:
 def _microseconds(moment: datetime) -> int:
     if moment.tzinfo is None:
         raise InvalidRequest(f"the datetime {moment} has no time zone: give it one")
-    return _in_bounds((moment - _EPOCH) // timedelta(microseconds=1))
+    # No message is older than 1970, and its first midnight lies before that east of Greenwich.
+    return _in_bounds(max((moment - _EPOCH) // timedelta(microseconds=1), 0))
