@@ -304,6 +304,7 @@ class PchannelStatus:
     vchannels_limit: int = 0
     messages_s: int = 0  # written in the last second
     delivered_s: int = 0  # sent to consumers
+    ticks_ahead_min: int = 0  # of the node's wall clock; negative: behind it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -321,10 +322,14 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchStatus:
-    """Coordinator, first on Manager.Status; then with what the other nodes make of quotas, while there is any."""
+    """Coordinator, first on Manager.Status; then with what the other nodes make of quotas, while there is any.
+
+    ``agreed_us``: the time that most members agree on, sent while the node's ticks are behind its clock.
+    """
 
     epoch: int
     others: Sequence[Use] = ()
+    agreed_us: int = 0
 
 
 # -------------------------------------------------------- AssignmentService.Discover, a stream

@@ -17,6 +17,7 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     """Problems first."""
     found = [need for node in state.nodes for need in _of_node(node)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
+    found += _of_clocks(state.pchannels)
     found += [need for record in journals for need in _of_journal(record)]
     return sorted(found, key=lambda need: need.level != PROBLEM)
 
@@ -73,6 +74,30 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
             text=f"Channels on {names} cannot be used now{f': {why}' if why else ''}.",
             command="woodpecker assignment list",
         )
+
+
+def _of_clocks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """One notice for the ticks that are furthest ahead of their member's clock, and one for behind."""
+    offsets = [(one.status.ticks_ahead_min, one.node) for one in pchannels if one.status]
+    ahead, behind = max(offsets, default=(0, "")), min(offsets, default=(0, ""))
+    if ahead[0] > 0:
+        yield Need(
+            level=NOTICE,
+            text=f"Member {ahead[1]} stamps messages {_span(ahead[0])} ahead of its clock. If that clock is "
+            "right, a clock was ahead earlier: nothing is lost, and the gap closes by 36 s an hour.",
+            command=f"woodpecker node show {ahead[1]}",
+        )
+    if behind[0] < 0:
+        yield Need(
+            level=NOTICE,
+            text=f"Member {behind[1]} stamps messages {_span(-behind[0])} behind its clock, which has "
+            "jumped. It catches up within a minute if most members agree; otherwise correct its clock.",
+            command=f"woodpecker node show {behind[1]}",
+        )
+
+
+def _span(minutes: int) -> str:
+    return f"{minutes} min" if minutes < 120 else f"{minutes / 60:.1f} h"
 
 
 def why_not(info: PchannelInfo) -> str:

@@ -262,15 +262,24 @@ class Membership:
                     return was_heard  # another process has its address
                 self._heard(frame)
                 was_heard, before, others = True, others, self._others(record.node)
+                agreed_us = self._agreed_us(record.node)
                 async with asyncio.timeout(HEARD_MS / 1000):
-                    if others or before:
-                        await stream.send(WatchStatus(epoch=self._epoch, others=others))
+                    if others or before or agreed_us:
+                        await stream.send(
+                            WatchStatus(epoch=self._epoch, others=others, agreed_us=agreed_us)
+                        )
                     frame = await stream.receive()
         except (Refused, TimeoutError) as error:
             _log.debug("node %s does not answer: %s", record.node, error)
         finally:
             stream.cut()
         return was_heard
+
+    def _agreed_us(self, node: str) -> int:
+        """The time that most members agree on, if the node's ticks lag behind its clock [C47]; else 0."""
+        if all(status.ticks_ahead_min >= 0 for status in self._statuses.get(node, {}).values()):
+            return 0
+        return self._runtime.now_us() + self.fleet.usual_clock_off_us(self._runtime.monotonic_ms())
 
     def _others(self, node: str) -> list[Use]:
         """What the nodes beside this one make of each quota."""

@@ -109,10 +109,10 @@ class Fleet:
             record.is_up
             and not (record.draining or record.frozen)
             and record.features_min <= level <= record.features_max
-            and abs(seen.clock_off_us - self._usual_clock_off_us(now_ms)) <= CLOCK_LIMIT_US
+            and abs(seen.clock_off_us - self.usual_clock_off_us(now_ms)) <= CLOCK_LIMIT_US
         )
 
-    def _usual_clock_off_us(self, now_ms: float) -> int:
+    def usual_clock_off_us(self, now_ms: float) -> int:
         """Of the clock that most agree on: this coordinator's own may be the wrong one.
 
         Ours counts while few are heard; later not, for on a node's machine it would count twice.

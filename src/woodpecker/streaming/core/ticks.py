@@ -8,6 +8,10 @@ anonymous producers) need rules:
 - [C14] Un-persisted ticks stay below the limit of the last sequenced batch, and are shown only once all sequenced
   before them is acknowledged.
 - [C15] A signal T says that nothing at or below T can still come. It lies below the first batch in flight.
+- [C47] A running owner follows a forward jump of its wall clock only as far as most members agree, and only once
+  the jump has lasted. (Ticks never go back, so following one wrong clock would stamp wrong times for weeks.)
+- [C48] A message's age is measured by the earlier of the tick clock and the wall clock. (Ticks that are ahead
+  would expire messages early.)
 """
 
 from __future__ import annotations
@@ -17,7 +21,9 @@ from dataclasses import dataclass, replace
 from msgspec import Struct, structs
 
 SLEW_DIVISOR = 100  # at most 1 % faster or slower than real time
-MAX_BEHIND_US = 10 * 60_000_000  # a clock further behind the last tick must not open a pchannel
+FAR_US = 60_000_000  # a tick clock further from the wall clock is reported, and may jump forward
+LASTING_US = 10_000_000  # for how long it must have been that far behind
+GRACE_US = 3_600_000_000  # for how long after a jump nothing is deleted because of it
 MOST_LEAD_US = 1_000_000  # ticks further ahead of the clock: what is to be sequenced waits for it
 
 
@@ -41,9 +47,51 @@ class TickClock:
         return TickClock(at_us=at_us, monotonic_us=max(monotonic_us, self.monotonic_us))
 
 
-def is_far_behind(wall_us: int, last_tick: int) -> bool:
-    """Whether a node with this clock must not open a pchannel whose last tick is ``last_tick``."""
-    return wall_us < last_tick - MAX_BEHIND_US
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwnerClock:
+    """The tick clock of one term, and how it catches up with a wall clock that jumped, as after a sleep.
+
+    Attributes:
+        behind_since_us: the monotonic time since which it has been far behind; None if it is not.
+        jumped_us: how far it has jumped within the grace period that ends at ``grace_until_us``.
+    """
+
+    ticking: TickClock
+    behind_since_us: int | None = None
+    jumped_us: int = 0
+    grace_until_us: int = 0
+
+    def adjusted(self, monotonic_us: int, *, wall_us: int, agreed_us: int | None) -> OwnerClock:
+        """The clock after one more look at the wall [C47].
+
+        Args:
+            agreed_us: the time that most members agree on; None if no coordinator has said.
+        """
+        ticking = self.ticking.slewed(monotonic_us, wall_us)
+        behind_us = 0 if agreed_us is None else min(wall_us, agreed_us) - ticking.at_us
+        if behind_us <= FAR_US:
+            return replace(self, ticking=ticking, behind_since_us=None)
+        since_us = monotonic_us if self.behind_since_us is None else self.behind_since_us
+        if monotonic_us - since_us < LASTING_US:
+            return replace(self, ticking=ticking, behind_since_us=since_us)
+        return OwnerClock(
+            ticking=replace(ticking, at_us=ticking.at_us + behind_us),
+            jumped_us=self._recent_jumps_us(monotonic_us) + behind_us,
+            grace_until_us=monotonic_us + GRACE_US,
+        )
+
+    def for_ages(self, monotonic_us: int, wall_us: int) -> int:
+        """The time by which messages expire [C48]. It leaves an hour to correct a wrong jump."""
+        return min(wall_us, self.ticking.read(monotonic_us) - self._recent_jumps_us(monotonic_us))
+
+    def _recent_jumps_us(self, monotonic_us: int) -> int:
+        return self.jumped_us if monotonic_us < self.grace_until_us else 0
+
+
+def minutes_ahead(clock_us: int, wall_us: int) -> int:
+    """How far a tick clock is ahead of the wall clock, or behind it; 0 if that is not far."""
+    ahead_us = clock_us - wall_us
+    return 0 if abs(ahead_us) <= FAR_US else round(ahead_us / 60_000_000)
 
 
 def start_of_term(*, limit: int, last_tick: int, clock_us: int) -> int:

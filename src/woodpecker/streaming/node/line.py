@@ -23,7 +23,7 @@ from woodpecker.streaming.core.admission import Admit, data_facts, facts_of
 from woodpecker.streaming.core.facts import Body, Close, Facts, Limit
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Class, Refusal
-from woodpecker.streaming.core.ticks import TickClock, Ticks, next_limit
+from woodpecker.streaming.core.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.pieces import ENTRY_OVERHEAD_BYTES, Piece, type_of
@@ -78,7 +78,9 @@ class Line:
         self.ended: WoodpeckerError | None = None
         self.refused = ""  # why the newest batch was refused by a log without room; "": it was not
         self._writer = writer
-        self._clock = TickClock(at_us=ticks.last + 1, monotonic_us=self.proven_us)
+        self._clock = OwnerClock(
+            ticking=TickClock(at_us=ticks.last + 1, monotonic_us=self.proven_us)
+        )
         self._step_us = step_us
         self._on_acked = on_acked
         self._on_settled = on_settled
@@ -97,11 +99,17 @@ class Line:
     @property
     def clock_us(self) -> int:
         """The clock that ticks come from."""
-        return self._clock.read(self.monotonic_us)
+        return self._clock.ticking.read(self.monotonic_us)
 
-    def slew(self) -> None:
-        """Lead the clock a little towards the wall; call it now and then."""
-        self._clock = self._clock.slewed(self.monotonic_us, self._runtime.now_us())
+    @property
+    def age_clock_us(self) -> int:
+        """The clock by which messages expire."""
+        return self._clock.for_ages(self.monotonic_us, self._runtime.now_us())
+
+    def adjust_clock(self, agreed_us: int | None) -> None:
+        """Lead the clock towards the wall; call it now and then. See ``OwnerClock.adjusted``."""
+        wall_us = self._runtime.now_us()
+        self._clock = self._clock.adjusted(self.monotonic_us, wall_us=wall_us, agreed_us=agreed_us)
 
     @property
     def next_tick(self) -> int:

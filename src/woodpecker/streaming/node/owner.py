@@ -30,7 +30,7 @@ from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.owner import Event, State
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.ticks import is_far_behind
+from woodpecker.streaming.core.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.checkpoints import Progress, fold_rest, load_checkpoint
@@ -141,6 +141,9 @@ class PchannelOwner:
             vchannels_limit=self._tools.settings.vchannels_per_pchannel,
             messages_s=0 if life is None else life.counts.messages_s,
             delivered_s=0 if life is None else life.counts.delivered_s,
+            ticks_ahead_min=0
+            if life is None
+            else minutes_ahead(life.line.clock_us, self._tools.runtime.now_us()),
         )
 
     async def close(self) -> None:
@@ -247,19 +250,12 @@ class PchannelOwner:
             raise Broken(f"the service is at feature level {self._level}, this node knows {LEVEL}")
         self._log = await self._client.open_log(self.log_name)
         self._checkpoint = await load_checkpoint(tools.records, self._log, tools.runtime)
-        self._check_clock(self._checkpoint.last_tick)
+        self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
 
-    def _check_clock(self, last_tick: int) -> None:
+    def _check_clock(self) -> None:
         """Whether a term may begin by this node's clock. Raises: Broken."""
-        now_us, jumped_us = self._tools.runtime.now_us(), self._tools.clock.jumped_us
-        if is_far_behind(now_us, last_tick):
-            raise Broken(
-                f"this node's clock is {(last_tick - now_us) / 1e6:.0f} s behind the last tick of the log, more "
-                "than the 10 min allowed: set it; if it is right, an owner before had a clock that was ahead, "
-                "and nodes whose clocks are right can open the log when they get there"
-            )
-        if jumped_us:
+        if jumped_us := self._tools.clock.jumped_us:
             raise Broken(
                 f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: "
                 "no term begins by it before coordinators have judged it"
@@ -290,7 +286,7 @@ class PchannelOwner:
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
         except WoodpeckerError as error:
             raise Broken(str(error)) from error
-        self._check_clock(-1)  # again; the last tick does not matter any more: others are fenced
+        self._check_clock()  # again, because folding takes time
         ahead_us = fold.last_tick - self._tools.runtime.now_us()
         if ahead_us > MOST_JUMP_US:
             _log.error(

@@ -74,7 +74,7 @@ class Retention:
         ages = [one.retention_age_s for one in channels if one.retention_age_s is not None]
         if not ages:
             return acked
-        return await seq_at(self._life, self._life.line.clock_us - max(ages) * 1_000_000)
+        return await seq_at(self._life, self._life.line.age_clock_us - max(ages) * 1_000_000)
 
     async def _ages_are_valid(self) -> bool:
         """False while a compacted topic has an age that the coordinator must still remove [C37]."""
@@ -107,7 +107,7 @@ class Retention:
         """
         life = self._life
         hold_us = life.settings.cursor_hold_s * 1_000_000
-        bound = min(point, await low_at(life, await seq_at(life, life.line.clock_us - hold_us)))
+        bound = min(point, await low_at(life, await seq_at(life, life.line.age_clock_us - hold_us)))
         moved = False
         for cursor in await life.log.cursors():
             if vcid_of(cursor) in life.line.fold.deleted:

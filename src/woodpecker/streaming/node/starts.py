@@ -109,7 +109,7 @@ async def kept_from(place: Serving, channel: Vchannel) -> int:
     """Where the channel's own retention begins: the log keeps as much as the channel that wants most."""
     if channel.retention_age_s is None:
         return 0
-    return await seq_at(place, place.line.clock_us - channel.retention_age_s * 1_000_000)
+    return await seq_at(place, place.line.age_clock_us - channel.retention_age_s * 1_000_000)
 
 
 async def seq_at(place: Serving, tick: int) -> int:

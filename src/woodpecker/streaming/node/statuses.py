@@ -96,6 +96,7 @@ class Statuses:
         try:
             while (frame := await stream.receive()) is not None:
                 self._tools.quotas.hear(frame.others)
+                self._tools.clock.hear(frame.agreed_us)
         except Refused:
             pass
         outbox.end()

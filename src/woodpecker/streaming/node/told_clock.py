@@ -10,6 +10,7 @@ from woodpecker.runtime.runtime import Runtime
 
 MOST_JUMP_US = 60_000_000  # a minute, between two looks
 SETTLED_US = 5_000_000  # by then coordinators have heard of it
+AGREED_FOR_US = 5_000_000  # coordinators repeat it every second while it is needed
 
 
 class ToldClock:
@@ -20,6 +21,7 @@ class ToldClock:
         self._ahead_us: int | None = None  # of the monotonic clock, when last looked at
         self._jumped_us = 0
         self._until_us = 0  # on the monotonic clock: not to be used before
+        self._agreed: tuple[int, int] | None = None  # what a coordinator said, and when (monotonic)
 
     def tell(self) -> int:
         """The wall clock, microseconds, for a coordinator."""
@@ -39,3 +41,16 @@ class ToldClock:
         if self._ahead_us is not None:
             self.tell()
         return self._jumped_us
+
+    def hear(self, agreed_us: int) -> None:
+        """Take note of the time that most members agree on; 0 means that the coordinator did not say."""
+        if agreed_us:
+            self._agreed = agreed_us, int(self._runtime.monotonic_ms() * 1000)
+
+    @property
+    def agreed_us(self) -> int | None:
+        """The time that most members agree on, if a coordinator has told it just now."""
+        if self._agreed is None:
+            return None
+        passed_us = int(self._runtime.monotonic_ms() * 1000) - self._agreed[1]
+        return self._agreed[0] + passed_us if passed_us <= AGREED_FOR_US else None

@@ -113,14 +113,14 @@ class Upkeep:
         before = life.written_bytes
         while True:
             await life.runtime.sleep_ms(LOOK_MS)
-            life.line.slew()
+            life.line.adjust_clock(life.tools.clock.agreed_us)
             self.bytes_s, before = life.written_bytes - before, life.written_bytes
             self.uncheckpointed_bytes = life.written_bytes - self._saved_bytes
             loads = loads_of(life, self.uncheckpointed_bytes)
             life.set_rate(rates.step(life.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
             await life.tools.quotas.weigh(
-                life.name, life.line.fold, life.earliest, life.line.clock_us
+                life.name, life.line.fold, life.earliest, life.line.age_clock_us
             )
             if self._saving is None and (self._is_save_due() or self._retention.is_due()):
                 self._saving = life.runtime.spawn(self._save(), f"checkpoint of {life.name}")

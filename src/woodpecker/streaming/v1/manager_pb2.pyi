@@ -23,12 +23,14 @@ class StatusDown(_message.Message):
     def __init__(self, node_status: _Optional[_Union[NodeStatus, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WatchStatus(_message.Message):
-    __slots__ = ("epoch", "others")
+    __slots__ = ("epoch", "others", "agreed_us")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
+    AGREED_US_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     others: _containers.RepeatedCompositeFieldContainer[Use]
-    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ...) -> None: ...
+    agreed_us: int
+    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ...) -> None: ...
 
 class Use(_message.Message):
     __slots__ = ("names", "writers", "waiting", "bytes_s", "consumers", "kept_bytes")
@@ -65,7 +67,7 @@ class NodeStatus(_message.Message):
     def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +81,7 @@ class PchannelStatus(_message.Message):
     VCHANNELS_LIMIT_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_S_FIELD_NUMBER: _ClassVar[int]
     DELIVERED_S_FIELD_NUMBER: _ClassVar[int]
+    TICKS_AHEAD_MIN_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -92,7 +95,8 @@ class PchannelStatus(_message.Message):
     vchannels_limit: int
     messages_s: int
     delivered_s: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ...) -> None: ...
+    ticks_ahead_min: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

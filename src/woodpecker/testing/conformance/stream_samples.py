@@ -53,6 +53,7 @@ STATUS = frames.PchannelStatus(
     vchannels_limit=100,
     messages_s=300,
     delivered_s=900,
+    ticks_ahead_min=-480,
 )
 ENTRY = frames.MapEntry(
     pchannel="p0", term=3, node="n1", incarnation="f" * 32, address="h:1", serving=True
@@ -144,7 +145,7 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
 USE = Use(names="a.*", writers=2, waiting=1, bytes_s=300, consumers=4, kept_bytes=5)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
-    frames.WatchStatus(epoch=2, others=[USE]),
+    frames.WatchStatus(epoch=2, others=[USE], agreed_us=19),
 )
 STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
     frames.NodeStatus(

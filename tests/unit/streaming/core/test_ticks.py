@@ -10,7 +10,6 @@ from woodpecker.streaming.core.ticks import (
     IdleSteps,
     TickClock,
     Ticks,
-    is_far_behind,
     next_limit,
     start_of_term,
 )
@@ -78,11 +77,6 @@ def test_a_signal_stays_below_what_is_in_flight() -> None:
 def test_idle_steps_double_up_to_the_most() -> None:
     steps = IdleSteps(step_us=5, most_us=12)
     assert [steps.doubled().step_us, steps.doubled().doubled().step_us] == [10, 12]
-
-
-def test_clock_far_behind_the_last_tick() -> None:
-    assert is_far_behind(0, 10 * 60_000_000 + 1)
-    assert not is_far_behind(0, 10 * 60_000_000)
 
 
 @given(last=st.integers(0, 10**7), clock=st.integers(0, 10**7))

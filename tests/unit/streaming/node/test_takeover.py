@@ -199,17 +199,15 @@ async def test_who_is_not_in_the_record_does_not_touch_the_log() -> None:
 
 
 @on_virtual_time
-async def test_a_clock_far_behind_is_refused_before_anybody_is_fenced() -> None:
+async def test_an_owner_whose_clock_is_far_behind_serves_with_ticks_that_still_grow() -> None:
     async with one_node(checkpoint_age_ms=1000) as (cluster, member):
-        producing = await produce(cluster, member)
-        await producing.put(b"a")
+        before = await (await produce(cluster, member)).put(b"a")
         await asyncio.sleep(5)  # a checkpoint
         late = await cluster.node("n2")
         late.site.runtime.clock_jump_us = -3_600_000_000
-        await cluster.order(late)
-        await until(lambda: late.state == "failed")
-        assert "clock" in late.node.owners[P].machine.reason
-        await producing.put(b"b")
+        await cluster.assign(late)
+        assert (await (await produce(cluster, late)).put(b"b")).tick > before.tick
+        assert late.node.owners[P].status.ticks_ahead_min == 60
 
 
 @on_virtual_time
