@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import accumulate
 
 import lz4.frame
 import zstandard
@@ -60,8 +62,12 @@ def decompress(codec: int, data: bytes, max_bytes: int) -> bytes:
     return plain
 
 
+class _TooLarge(Corrupt):
+    """The data may be intact, but it is more than the caller takes."""
+
+
 def _too_large(max_bytes: int) -> Corrupt:
-    return Corrupt(f"a record batch of more than {max_bytes} bytes when unpacked")
+    return _TooLarge(f"a record batch of more than {max_bytes} bytes when unpacked")
 
 
 def _gzip(data: bytes, max_bytes: int) -> bytes:
@@ -81,20 +87,27 @@ def _zstd(data: bytes, max_bytes: int) -> bytes:
 def _snappy(data: bytes, max_bytes: int) -> bytes:
     if snappy is None:
         raise Corrupt(HOW_TO_GET)
-    if not data.startswith(_XERIAL):
-        return _snappy_block(data, max_bytes)
-    blocks, at, left = [], _XERIAL_HEAD, max_bytes
+    blocks, left = [], max_bytes
+    for block in _snappy_blocks(memoryview(data)):
+        blocks.append(_snappy_block(block, left))
+        left -= len(blocks[-1])
+    return b"".join(blocks)
+
+
+def _snappy_blocks(data: memoryview) -> Iterator[memoryview]:
+    if data[: len(_XERIAL)] != _XERIAL:
+        yield data
+        return
+    at = _XERIAL_HEAD
     while at < len(data):
         (size,) = struct.unpack_from(">i", data, at)
         if size < 1:
             raise ValueError(f"a block of {size} bytes")
-        blocks.append(_snappy_block(data[at + 4 : at + 4 + size], left))
-        left -= len(blocks[-1])
+        yield data[at + 4 : at + 4 + size]
         at += 4 + size
-    return b"".join(blocks)
 
 
-def _snappy_block(data: bytes, max_bytes: int) -> bytes:
+def _snappy_block(data: memoryview, max_bytes: int) -> bytes:
     if snappy.decompress_raw_len(data) > max_bytes:
         raise _too_large(max_bytes)
     return bytes(snappy.decompress_raw(data))
@@ -107,3 +120,67 @@ CODECS: tuple[Callable[[bytes, int], bytes], ...] = (
     _lz4,
     _zstd,
 )
+
+
+# ------------------------------------------------------------------- sizes without decompressing
+
+
+def exceeds(codec: int, data: memoryview, max_bytes: int) -> bool:
+    """Whether the data decompresses to more than ``max_bytes``.
+
+    Every produced batch is asked this. The headers of the codec give an upper bound, so only data
+    that comes close to the limit, or looks damaged, is decompressed.
+    """
+    if len(data) * _RATIOS[codec] <= max_bytes:
+        return False
+    with suppress(IndexError, ValueError, struct.error, zstandard.ZstdError):
+        if all(size <= max_bytes for size in accumulate(_BOUNDS[codec](data))):
+            return False
+    try:
+        decompress(codec, bytes(data), max_bytes)
+    except Corrupt as error:
+        return isinstance(error, _TooLarge)
+    return codec == 0
+
+
+def _plain_bounds(data: memoryview) -> Iterator[int]:
+    yield len(data)
+
+
+def _gzip_bounds(data: memoryview) -> Iterator[int]:
+    """The trailer states the size (RFC 1952). If it lies, no consumer can read the batch."""
+    yield int.from_bytes(data[-4:], "little")
+
+
+def _snappy_bounds(data: memoryview) -> Iterator[int]:
+    """Each block begins with its size as a varint."""
+    for block in _snappy_blocks(data):
+        size = 0
+        for index in range(5):
+            size |= (block[index] & 0x7F) << 7 * index
+            if block[index] < 0x80:
+                break
+        yield size
+
+
+def _lz4_bounds(data: memoryview) -> Iterator[int]:
+    """The header of the frame states the largest size of a block."""
+    flags, block_bytes = data[4], 1 << 8 + 2 * (data[5] >> 4 & 7)
+    at = 7 + (8 if flags & 0x08 else 0) + (4 if flags & 0x01 else 0)
+    while size := struct.unpack_from("<I", data, at)[0] & 0x7FFFFFFF:
+        yield block_bytes
+        at += 4 + size + (4 if flags & 0x10 else 0)
+
+
+def _zstd_bounds(data: memoryview) -> Iterator[int]:
+    """A block holds at most 128 KiB (RFC 8878)."""
+    at, is_last = zstandard.frame_header_size(data), False
+    while not is_last:
+        header = data[at] | data[at + 1] << 8 | data[at + 2] << 16
+        is_last, is_run = bool(header & 1), header >> 1 & 3 == 1
+        yield 128 << 10
+        at += 3 + (1 if is_run else header >> 3)
+
+
+_BOUNDS = (_plain_bounds, _gzip_bounds, _snappy_bounds, _lz4_bounds, _zstd_bounds)
+_RATIOS = (1, 1032, 22, 255, 32_768)  # the most that each format can compress by

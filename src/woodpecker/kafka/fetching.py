@@ -95,7 +95,9 @@ class _Look:
             unwatch()
 
     def _is_enough(self) -> bool:
-        return self._size >= self._min_bytes or any(one.error for one in self._asked)
+        return self._size >= self._min_bytes or any(
+            one.error or _has_more(one) for one in self._asked
+        )
 
     async def _look_at(self, one: _Asked) -> None:
         others = self._size - one.size
@@ -115,6 +117,7 @@ class _Look:
             one.found = await one.partition.fetch(one.asked.fetch_offset, size, int(left_ms))
         except Refused as error:
             one.error = fetch_error_of(error)
+            self._tools.warn(one.topic, one.error, error.message)
             return
         one.size = sum(len(batch.data) for batch in one.found.batches)
         if one.size > room and others:
@@ -146,6 +149,17 @@ class _Look:
         except TimeoutError:
             return False
         return True
+
+
+def _has_more(one: _Asked) -> bool:
+    """Whether the partition has a backlog beyond what was found, so that waiting gains nothing."""
+    if one.found is None:
+        return False
+    reached = one.asked.fetch_offset
+    if one.found.batches:
+        last = one.found.batches[-1]
+        reached = last.base_offset + last.count
+    return reached < one.found.end
 
 
 def _epoch_error(one: _Asked) -> Error:

@@ -9,6 +9,7 @@ this lives on one event loop, and nothing here is thread-safe.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -16,9 +17,11 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
+from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 
 __all__ = [
+    "NAME_RULE",
     "Connection",
     "Fetched",
     "GroupLog",
@@ -33,7 +36,19 @@ __all__ = [
     "TimedOffset",
     "Topic",
     "Topics",
+    "is_name",
 ]
+
+NAME_RULE = (
+    f"a topic's name has 1 to {MAX_NAME_CHARS} letters, digits, '.', '_' and '-', "
+    "and does not begin with '.' or '-'"
+)
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+
+
+def is_name(name: str) -> bool:
+    """Whether it is valid both as the name of a Kafka topic and of a channel."""
+    return len(name) <= MAX_NAME_CHARS and _NAME.fullmatch(name) is not None
 
 
 class Reason(StrEnum):
@@ -59,7 +74,7 @@ class Reason(StrEnum):
     INVALID = "invalid"  # 42
     OVER_QUOTA = "over_quota"  # 44
     DENIED = "denied"  # 29: the client has no right to it
-    CORRUPT = "corrupt"  # 56: what is stored cannot be read
+    CORRUPT = "corrupt"  # 2: what is stored cannot be read
 
 
 class Refused(Exception):
@@ -224,6 +239,13 @@ class Partition(Protocol):
         Batches are written in the order of the calls; nothing is awaited before this returns. An unanswered call
         holds the batch in memory: bound them for each connection.
         Raises, when awaited: Refused: GAP, STALE_PRODUCER, BAD_TIME, TOO_LARGE, UNKNOWN.
+        """
+
+    def throttle_ms(self) -> int:
+        """How long quotas want the next batch to wait.
+
+        ``produce`` never refuses a batch because of a rate quota. Producers that are not idempotent
+        would send it again out of order, or not at all, so the caller waits instead.
         """
 
     async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
 
 from woodpecker.kafka.connection import HangUp, Later, Silence
-from woodpecker.kafka.login import open_partition
-from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Reason, Refused
+from woodpecker.kafka.login import open_partition, refusal
+from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Reason, Refused, is_name
 from woodpecker.kafka.records import BadBatch, BatchHead, check
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
-from woodpecker.kafka.topics import is_name
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     InitProducerIdRequest,
@@ -28,6 +28,8 @@ from woodpecker.streaming.core.access import Right
 DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
 EARLY_MS = 5_000  # a batch that comes later was sent after its client had heard the refusal
 EARLY_MAX_COUNT = 20_000  # of one connection
+INT32_MAX = 0x7FFFFFFF
+THROTTLE_STEP_MS = 1_000  # the other members hear once a second who is waiting for a quota
 
 
 class _Begun(Struct):
@@ -42,6 +44,9 @@ class _Begun(Struct):
 
 async def produce(tools: Tools, request: ProduceRequest) -> Later:
     """Hand all batches to the log; the answer comes later."""
+    limited = await _limited(tools, request)
+    if limited:
+        await _wait_for_quotas(tools, limited)
     begun = []
     for topic in request.topic_data:
         for partition in topic.partition_data:
@@ -52,7 +57,35 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
             else:
                 await _begin(tools, one, partition)
     waits = (one.offset for one in reversed(begun) if one.offset is not None)
-    return Later(waits, partial(_finish, request.acks, begun))
+    return Later(waits, partial(_finish, tools, request.acks, begun, _throttle_ms(limited)))
+
+
+async def _limited(tools: Tools, request: ProduceRequest) -> list[Partition]:
+    """The partitions of the request that a quota may apply to."""
+    rules, found = tools.guard.rules, []
+    for topic in request.topic_data if rules is not None and rules.quotas else ():
+        if refusal(tools, Right.WRITE, topic.name) is None:
+            for sent in topic.partition_data:
+                # Its batch meets the same refusal, and is answered with it.
+                with suppress(Refused):
+                    found.append(await tools.partitions.open(topic.name, sent.index))
+    return found
+
+
+def _throttle_ms(partitions: list[Partition]) -> int:
+    return min(max([one.throttle_ms() for one in partitions]), INT32_MAX) if partitions else 0
+
+
+async def _wait_for_quotas(tools: Tools, partitions: list[Partition]) -> None:
+    """Hold up the connection until earlier batches are paid for.
+
+    Kafka delays the next request instead, which a client escapes by connecting again. The wait only
+    gets shorter, so that other connections cannot starve this one.
+    """
+    left_ms = _throttle_ms(partitions)
+    while left_ms > 0:
+        await tools.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
+        left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
 async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
@@ -99,20 +132,24 @@ async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
     return partition
 
 
-def _finish(acks: int, begun: list[_Begun]) -> ProduceResponse | Silence:
+def _finish(
+    tools: Tools, acks: int, begun: list[_Begun], throttle_ms: int
+) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
         topics.setdefault(one.topic, []).append(_finish_one(one))
+        if one.error:
+            tools.warn(one.topic, one.error, one.message or "")
     if acks == 0:
         failed = [one for one in begun if one.error]
         if failed:  # the only way to tell a client that listens to no answer
-            raise HangUp(f"a batch for {failed[0].topic} was refused: {failed[0].message}")
+            raise HangUp(f"a batch for {failed[0].topic!r} was refused: {failed[0].message}")
         return Silence()
     responses = [
         ProduceTopicResponse(name=name, partition_responses=partitions)
         for name, partitions in topics.items()
     ]
-    return ProduceResponse(responses=responses)
+    return ProduceResponse(responses=responses, throttle_time_ms=throttle_ms)
 
 
 def _finish_one(one: _Begun) -> ProducePartitionResponse:

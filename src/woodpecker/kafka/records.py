@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from msgspec import Struct
 
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.codecs import CODECS, crc32c, decompress
+from woodpecker.kafka.codecs import CODECS, crc32c, decompress, exceeds
 from woodpecker.kafka.wire.errors import Error
 
 HEAD = struct.Struct(
@@ -95,6 +95,9 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
         raise BadBatch(Error.INVALID_RECORD, "a producer id without sequence or epoch")
     if crc32c(data[_CRC_FROM:]) != struct.unpack_from(">I", data, 17)[0]:
         raise BadBatch(Error.CORRUPT_MESSAGE, "the checksum of a record batch is wrong")
+    if exceeds(head.attributes & 7, data[HEAD.size :], UNPACKED_MAX_BYTES):
+        text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
+        raise BadBatch(Error.MESSAGE_TOO_LARGE, f"{text}: lower the producer's batch.size")
     return head
 
 

@@ -22,7 +22,8 @@ _ERRORS = {
     Reason.INVALID: Error.INVALID_REQUEST,
     Reason.OVER_QUOTA: Error.POLICY_VIOLATION,
     Reason.DENIED: Error.TOPIC_AUTHORIZATION_FAILED,
-    Reason.CORRUPT: Error.KAFKA_STORAGE_ERROR,
+    # Consumers retry KAFKA_STORAGE_ERROR for ever and tell their program nothing.
+    Reason.CORRUPT: Error.CORRUPT_MESSAGE,
 }
 # Java's consumer knows few errors in a Fetch and dies of any other (AK FetchCollector).
 _IN_FETCH = {

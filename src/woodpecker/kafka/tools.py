@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.guard import Guard
 
@@ -54,3 +56,8 @@ class Tools:
     brokers: Brokers
     guard: Guard
     auto_create: bool = True
+    limit_log: LimitLog = field(default_factory=LimitLog)
+
+    def warn(self, topic: str, error: Error, reason: str) -> None:
+        """Tell the operator why this client's request about a topic was refused."""
+        self.limit_log.write(self.runtime.monotonic_ms(), self.session, topic, error, reason)

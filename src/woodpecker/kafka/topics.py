@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Sequence
 
-from woodpecker.kafka.ports import Reason, Refused, Topic
+from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.ports import NAME_RULE, Reason, Refused, Topic, is_name
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import BrokerAddress, Tools
 from woodpecker.kafka.wire.errors import Error
@@ -29,12 +29,10 @@ from woodpecker.kafka.wire.topics_api import (
 )
 
 DEFAULT_PARTITIONS = 1
-_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
-
-
-def is_name(name: str) -> bool:
-    """Whether Kafka's clients can use it as the name of a topic."""
-    return _NAME.fullmatch(name) is not None and name not in (".", "..")
+# Monitors ask for these. An empty topic of that name would tell them that there are no groups.
+INTERNAL = frozenset(
+    {"__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"}
+)
 
 
 # -------------------------------------------------------------------------------------- metadata
@@ -65,8 +63,9 @@ def _broker(broker: BrokerAddress) -> Broker:
 async def _all(tools: Tools) -> Sequence[Topic]:
     try:
         return await tools.topics.list()
-    except Refused:
-        return ()  # this request has no error for it; clients ask again
+    except Refused as error:
+        # This request has no error code, and clients would believe an empty list.
+        raise HangUp(f"the topics cannot be listed now: {error.message}") from error
 
 
 async def _named(
@@ -82,8 +81,9 @@ async def _named(
             topics.append(_shown(found[name], numbers))
         elif not is_name(name):
             code = Error.INVALID_TOPIC_EXCEPTION
+            tools.warn(name, code, NAME_RULE)
             topics.append(MetadataTopicResponse(name=name, error_code=code))
-        elif may_create and tools.auto_create:
+        elif may_create and tools.auto_create and name not in INTERNAL:
             topics.append(await _made(tools, name, numbers))
         else:
             code = Error.UNKNOWN_TOPIC_OR_PARTITION
@@ -98,6 +98,7 @@ async def _made(tools: Tools, name: str, numbers: dict[str, int]) -> MetadataTop
     except Refused as error:
         is_there = error.reason is Reason.EXISTS
         code = Error.LEADER_NOT_AVAILABLE if is_there else error_of(error)  # asks again
+        tools.warn(name, code, error.message)
         return MetadataTopicResponse(name=name, error_code=code)
 
 
@@ -131,6 +132,8 @@ async def create_topics(tools: Tools, request: CreateTopicsRequest) -> CreateTop
             refused: Refused | None = Refused(Reason.INVALID, f"{topic.name} is named twice")
         else:
             refused = await _refusal(_create(tools, topic, validate_only=request.validate_only))
+        if refused is not None:
+            tools.warn(topic.name, error_of(refused), refused.message)
         topics.append(
             NewTopicResponse(
                 name=topic.name,
@@ -143,10 +146,7 @@ async def create_topics(tools: Tools, request: CreateTopicsRequest) -> CreateTop
 
 async def _create(tools: Tools, topic: NewTopic, *, validate_only: bool) -> None:
     if not is_name(topic.name):
-        raise Refused(
-            Reason.BAD_NAME,
-            f"{topic.name!r} is no name of a topic: 1 to 249 letters, digits, '.', '_' and '-'",
-        )
+        raise Refused(Reason.BAD_NAME, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = len(topic.assignments) or topic.num_partitions
     if count == -1:
         count = DEFAULT_PARTITIONS

@@ -6,6 +6,7 @@ must get past it.
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 
 from woodpecker.errors import Corrupt
@@ -17,6 +18,8 @@ TYPE_HEADER = b"woodpecker.type"
 TIME = b"kafka.timestamp"  # create time, milliseconds since 1970
 TOMBSTONE = b"kafka.tombstone"  # there is no value, which is not the same as an empty one
 UNREADABLE = b"kafka.unreadable"  # why; the payload is the whole batch
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 def spread(data: Data) -> Data:
@@ -38,6 +41,11 @@ def unpacked(batch: bytes | memoryview) -> Messages:
     try:
         records = unpack(batch)
     except Corrupt as error:
+        _log.warning(
+            "a Kafka batch is delivered unopened, as one message with the property "
+            "kafka.unreadable; a Kafka client may be able to read it: %s",
+            error,
+        )
         return Messages(payloads=[bytes(batch)], properties=[((UNREADABLE, str(error).encode()),)])
     types = [_type_of(record) for record in records]
     return Messages(

@@ -55,6 +55,9 @@ class MemoryPartition:
             bell()
         return done
 
+    def throttle_ms(self):
+        return 0
+
     async def fetch(self, offset, max_bytes, wait_ms):
         if not self.start <= offset <= self.end:
             raise Refused(Reason.OUT_OF_RANGE, f"offset {offset}")

@@ -6,7 +6,6 @@ and is remembered; who leads them is read from the map.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
@@ -16,9 +15,10 @@ from woodpecker.errors import (
     InvalidRequest,
     NotFound,
     OutcomeUnknown,
+    Overloaded,
     WoodpeckerError,
 )
-from woodpecker.kafka.ports import PartitionInfo, Reason, Refused, Topic
+from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Reason, Refused, Topic, is_name
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
@@ -48,8 +48,6 @@ OWN_LOG = "woodpecker.own.log"  # true: each partition has a log for itself; onl
 MOST_REMEMBERED = 100_000
 LOOK_MS = 50.0
 
-_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
-
 Reply = TypeVar("Reply")
 
 
@@ -78,7 +76,7 @@ class ChannelTopics:
         named = {channel.name: channel for channel in found}
         topics = []
         for channel in found:
-            if not channel.topic and _NAME.fullmatch(channel.name):
+            if not channel.topic and is_name(channel.name):
                 names = [partition_name(channel.name, at) for at in range(1, channel.partitions)]
                 if all(name in named for name in names):  # else it is being deleted
                     topics.append(self._topic(channel, [named[name] for name in names]))
@@ -86,7 +84,7 @@ class ChannelTopics:
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         """Those of them that exist. Raises: Refused."""
-        wanted = [name for name in names if _NAME.fullmatch(name)]
+        wanted = [name for name in names if is_name(name)]
         if not wanted:
             return ()
         found = await self._ask(Locate(names=wanted), "find topics")
@@ -95,9 +93,8 @@ class ChannelTopics:
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         """Make it, and wait until all partitions are served. Raises: Refused."""
-        if not _NAME.fullmatch(name):
-            text = f"{name!r}: a topic's name here begins with a letter, a digit or _"
-            raise Refused(Reason.BAD_NAME, text)
+        if not is_name(name):
+            raise Refused(Reason.BAD_NAME, f"{name!r}: {NAME_RULE}")
         attributes, age_s = repaired(_attributes(settings), _age_s(settings.get(RETENTION)) or None)
         request = CreateChannel(
             name=name,
@@ -207,6 +204,7 @@ _REASONS: tuple[tuple[type[WoodpeckerError], Reason], ...] = (
     (AlreadyExists, Reason.EXISTS),
     (InvalidRequest, Reason.INVALID),
     (OutcomeUnknown, Reason.UNKNOWN),
+    (Overloaded, Reason.OVER_QUOTA),
 )
 
 

@@ -16,6 +16,9 @@ from woodpecker.streaming.core.refusals import Class, Refusal
 
 QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
 SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
+# Kafka producers wait this much longer than needed. Native producers, which are refused and ask
+# again over the network, would otherwise always find the quota used up.
+YIELD_MS = 250
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,8 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import left, size_of
 from woodpecker.streaming.core.quotas import (
     NOTHING,
+    SETTLED_MS,
+    YIELD_MS,
     Bucket,
     Use,
     consumers_problem,
@@ -48,24 +50,44 @@ class Quotas:
 
     # --- producers ---
 
-    def pressure(self, fold: Fold, vcid: int, found: Pressure) -> Pressure:
-        """``found`` with what quotas say against a batch."""
+    def pressure(self, fold: Fold, vcid: int, found: Pressure, *, rate: bool = True) -> Pressure:
+        """``found`` with what quotas say against a batch.
+
+        Args:
+            rate: False for a batch that has already waited for ``throttle_ms``.
+        """
         rules, channel = self._guard.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return found
-        refusal = self._problem(rules, channel.name)
-        return found if refusal is None else structs.replace(found, refusal=refusal)
-
-    def _problem(self, rules: Rules, name: str) -> Refusal | None:
         now_ms = self._runtime.monotonic_ms()
-        for names, quota in quotas_of(rules, name):
-            if refusal := self._kept_problem(names, quota, now_ms):
-                return refusal
-            bucket, others = self._buckets.get(names, Bucket()), self._others.get(names, NOTHING)
-            if refusal := rate_problem(names, quota, bucket, others, now_ms):
-                self._waiting.add(names)
-                return refusal
-        return None
+        for names, quota in quotas_of(rules, channel.name):
+            refusal = self._kept_problem(names, quota, now_ms)
+            if refusal is None and rate:
+                refusal = self._rate_problem(names, quota, now_ms)
+            if refusal is not None:
+                return structs.replace(found, refusal=refusal)
+        return found
+
+    def throttle_ms(self, fold: Fold, vcid: int) -> int:
+        """How long a producer that cannot be refused for the moment must wait before it writes."""
+        rules, channel = self._guard.rules, fold.vchannels.get(vcid)
+        if rules is None or channel is None:
+            return 0
+        now_ms, wait_ms = self._runtime.monotonic_ms(), 0
+        for names, quota in quotas_of(rules, channel.name):
+            if refusal := self._rate_problem(names, quota, now_ms):
+                wait_ms = max(wait_ms, refusal.after_ms + YIELD_MS)
+            if self._kept_problem(names, quota, now_ms):
+                # After this wait the batch is either taken or refused for good.
+                wait_ms = max(wait_ms, int(self._full_ms[names] + SETTLED_MS - now_ms) + 2)
+        return wait_ms
+
+    def _rate_problem(self, names: str, quota: Quota, now_ms: float) -> Refusal | None:
+        bucket, others = self._buckets.get(names, Bucket()), self._others.get(names, NOTHING)
+        refusal = rate_problem(names, quota, bucket, others, now_ms)
+        if refusal is not None:
+            self._waiting.add(names)
+        return refusal
 
     def _kept_problem(self, names: str, quota: Quota, now_ms: float) -> Refusal | None:
         if not quota.bytes_kept:

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import repeat
 from typing import TypeVar
 
-from woodpecker.errors import OutOfRange, WoodpeckerError
-from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Reason, Refused, TimedOffset
-from woodpecker.kafka.records import unpack
+from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
+from woodpecker.kafka.ports import (
+    Connection,
+    Fetched,
+    NewBatch,
+    Reason,
+    Refused,
+    StoredBatch,
+    TimedOffset,
+)
+from woodpecker.kafka.records import read_head, unpack
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.facts import Cut
 from woodpecker.streaming.core.records import VchannelRecord
@@ -61,6 +70,10 @@ class LedPartition:
     def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
         """Write a batch; its base offset, once it is durable."""
         return self._producing.put(self.vcid, batch, connection)
+
+    def throttle_ms(self) -> int:
+        """How long quotas want the next batch to wait."""
+        return self._life.tools.quotas.throttle_ms(self._life.line.fold, self.vcid)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
         """Call it when there is more, or this life has ended."""
@@ -141,11 +154,11 @@ class LedPartition:
             found.batches.clear()
             place = await self._fetching.from_log(found, place, UNBOUNDED_MS)
             for batch in found.batches:
-                for record in unpack(batch.data):
-                    offset = batch.base_offset + record.offset_delta
-                    if record.time_ms >= time_ms and offset >= await self._places.start():
+                for delta, created_ms in _times_in(batch):
+                    offset = batch.base_offset + delta
+                    if created_ms >= time_ms and offset >= await self._places.start():
                         return TimedOffset(
-                            offset=offset, time_ms=record.time_ms, leader_epoch=batch.leader_epoch
+                            offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
                         )
             if not found.batches:
                 break
@@ -175,3 +188,13 @@ class LedPartition:
             await self._life.prove()
         except refusals.Refused as error:
             raise refused(error.refusal) from error
+
+
+def _times_in(batch: StoredBatch) -> Iterable[tuple[int, int]]:
+    """The offset delta and time of each record."""
+    try:
+        return [(record.offset_delta, record.time_ms) for record in unpack(batch.data)]
+    except Corrupt:
+        # Its producer sent what we cannot open. With the newest time for all, a consumer that
+        # seeks by time may repeat some of its records, but skips none.
+        return zip(range(batch.count), repeat(read_head(batch.data).newest_ms))

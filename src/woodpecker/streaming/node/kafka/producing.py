@@ -87,7 +87,7 @@ class Producing:
             sent.vcid,
             sent.records,
             tick=line.next_tick,
-            pressure=life.pressure_on(sent.vcid),
+            pressure=life.tools.quotas.pressure(line.fold, sent.vcid, life.pressure, rate=False),
             held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
         )
         match judged:

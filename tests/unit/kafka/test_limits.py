@@ -1,0 +1,196 @@
+"""A limit gives the client a final error and the operator a log line, and service goes on."""
+
+from __future__ import annotations
+
+import gzip
+import struct
+
+import cramjam
+import lz4.frame
+import pytest
+import zstandard
+from tests.unit.kafka.service_kit import a_service, batch
+
+from woodpecker.errors import Corrupt, Unavailable
+from woodpecker.kafka import codecs, records
+from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.kafka.wire import records_api
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
+from woodpecker.streaming.node.kafka.fetching import Fetching
+from woodpecker.streaming.unpacking import UNREADABLE, unpacked
+from woodpecker.testing.virtual import on_virtual_time
+
+
+def xerial(data):
+    blocks = [bytes(cramjam.snappy.compress_raw(part)) for part in (data[:100], data[100:])]
+    return b"\x82SNAPPY\x00" + bytes(8) + b"".join(struct.pack(">i", len(b)) + b for b in blocks)
+
+
+def zstd_stream(data):
+    stream = zstandard.ZstdCompressor().compressobj()
+    return stream.compress(data) + stream.flush()
+
+
+COMPRESSORS = {
+    "gzip": (1, lambda data: gzip.compress(data, 1)),
+    "snappy": (2, lambda data: bytes(cramjam.snappy.compress_raw(data))),
+    "snappy-java": (2, xerial),
+    "lz4": (3, lz4.frame.compress),
+    "lz4-checksums": (3, lambda d: lz4.frame.compress(d, block_checksum=True, store_size=False)),
+    "zstd": (4, zstandard.compress),
+    "zstd-stream": (4, zstd_stream),
+}
+
+
+def compressed(plain, name):
+    codec, compress = COMPRESSORS[name]
+    data = bytearray(plain[: records.HEAD.size] + compress(plain[records.HEAD.size :]))
+    struct.pack_into(">i", data, 8, len(data) - 12)
+    struct.pack_into(">h", data, 21, codec)
+    struct.pack_into(">I", data, 17, codecs.crc32c(data[21:]))
+    return bytes(data)
+
+
+@pytest.fixture(scope="module")
+def bomb():
+    return compressed(batch(*[bytes(1 << 20)] * 65), "zstd-stream")
+
+
+@pytest.mark.parametrize("name", COMPRESSORS)
+def test_the_uncompressed_size_is_judged_to_the_byte(name):
+    codec, compress = COMPRESSORS[name]
+    data = memoryview(compress(bytes(1_000_000)))
+    assert codecs.exceeds(codec, data, 999_999)
+    assert not codecs.exceeds(codec, data, 1_000_000)
+    for size in range(min(len(data), 40)):
+        assert not codecs.exceeds(codec, data[:size], 1 << 32), "damage is not a matter of size"
+
+
+@pytest.mark.parametrize("name", COMPRESSORS)
+def test_an_ordinary_batch_is_not_decompressed_to_judge_it(name, monkeypatch):
+    codec, compress = COMPRESSORS[name]
+    data = compress(b"".join(b"order %d;" % (n * 7919) for n in range(60_000)))
+    monkeypatch.setattr(codecs, "decompress", None)
+    assert not codecs.exceeds(codec, memoryview(data), records.UNPACKED_MAX_BYTES)
+
+
+@on_virtual_time
+async def test_a_batch_that_native_consumers_could_not_unpack_is_refused(bomb, caplog):
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        refused = await client.produce("t", bomb)
+        assert refused.error_code == Error.MESSAGE_TOO_LARGE
+        assert "64 MiB" in refused.error_message
+        assert "64 MiB" in caplog.text
+        assert (await client.produce("t", compressed(batch(b"a"), "zstd"))).base_offset == 0
+
+
+@on_virtual_time
+async def test_such_a_batch_that_is_already_stored_does_not_break_lookups_by_time(bomb):
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        partition = await service.tools.partitions.open("t", 0)
+        await partition.produce(NewBatch(data=bomb, count=65, newest_ms=1_000), Connection())
+        await client.produce("t", batch(b"later", time_ms=2_000))
+        found = [await client.offset("t", time_ms) for time_ms in (500, 1_500)]
+        assert [(one.error_code, one.offset) for one in found] == [(0, 0), (0, 65)]
+
+
+def test_native_consumers_are_warned_of_a_batch_that_they_get_unopened(bomb, caplog):
+    assert dict(unpacked(bomb).properties[0])[UNREADABLE]
+    assert "kafka.unreadable" in caplog.text
+
+
+async def metadata(client, *names):
+    answer = await client.ask(MetadataRequest(topics=[MetadataTopic(name=n) for n in names]))
+    return [one.error_code for one in answer.topics]
+
+
+@pytest.mark.parametrize("name", ["n" * 201, "n" * 249, "-dash"])
+@on_virtual_time
+async def test_a_name_that_no_channel_can_have_fails_alone_and_for_good(name):
+    async with a_service() as service:
+        client = service.connect()
+        assert await metadata(client, name, "good") == [Error.INVALID_TOPIC_EXCEPTION, Error.NONE]
+        for validate_only in (False, True):
+            refused = await client.create(name, validate_only=validate_only)
+            assert refused.error_code == Error.INVALID_TOPIC_EXCEPTION
+            assert "200" in refused.error_message
+
+
+@on_virtual_time
+async def test_a_topic_above_the_quota_of_channels_fails_for_good(caplog):
+    async with a_service() as service:
+        client = service.connect()
+        await service.set_quota("t*", channels=1)
+        assert await metadata(client, "t1", "t2") == [Error.NONE, Error.POLICY_VIOLATION]
+        assert "1 channels" in caplog.text
+        assert (await client.create("t2")).error_code == Error.POLICY_VIOLATION
+        await service.native.delete_channel("t1")
+        assert await metadata(client, "t2") == [Error.NONE]
+
+
+@on_virtual_time
+async def test_internal_topics_of_kafka_are_never_created_by_asking_for_them():
+    async with a_service() as service:
+        names = "__consumer_offsets", "__transaction_state", "__share_group_state"
+        assert set(await metadata(service.connect(), *names)) == {Error.UNKNOWN_TOPIC_OR_PARTITION}
+        assert await metadata(service.connect(), "__debezium-heartbeat.a") == [Error.NONE]
+        assert await service.native.list_channels() == ["__debezium-heartbeat.a"]
+
+
+@on_virtual_time
+async def test_topics_that_cannot_be_listed_are_not_said_to_be_none(monkeypatch):
+    async def unreachable(*_, **__):
+        raise Unavailable("the bucket does not answer")
+
+    async with a_service() as service:
+        await service.connect().create("t")
+        with monkeypatch.context() as patch:
+            patch.setattr(type(service.records), "page", unreachable)
+            with pytest.raises(EOFError):
+                await service.connect().ask(MetadataRequest(topics=None))
+        listed = await service.connect().ask(MetadataRequest(topics=None))
+        assert [one.name for one in listed.topics] == ["t"]
+
+
+async def fetch(client, offset, *, min_bytes=1, partition_max_bytes=1 << 20):
+    one = records_api.FetchPartition(
+        partition=0, fetch_offset=offset, partition_max_bytes=partition_max_bytes
+    )
+    topics = [records_api.FetchTopic(topic="t", partitions=[one])]
+    request = records_api.FetchRequest(max_wait_ms=500, min_bytes=min_bytes, topics=topics)
+    return (await client.ask(request)).responses[0].partitions[0]
+
+
+@on_virtual_time
+async def test_damage_reaches_the_consumer_and_the_log(monkeypatch, caplog):
+    async def damaged(*_):
+        raise Corrupt("block 7 has a wrong checksum")
+
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        await client.produce("t", batch(b"a"))
+        monkeypatch.setattr(Fetching, "at_tail", damaged)
+        for _ in range(2):
+            assert (await fetch(client, 0)).error_code == Error.CORRUPT_MESSAGE
+        assert caplog.text.count("block 7 has a wrong checksum") == 1
+
+
+@on_virtual_time
+async def test_min_bytes_waits_at_the_end_of_a_partition_but_not_in_a_backlog():
+    async with a_service() as service:
+        client, clock = service.connect(), service.runtime.monotonic_ms
+        await client.create("t")
+        for _ in range(3):
+            await client.produce("t", batch(bytes(600)))
+        waited = []
+        for offset in range(3):
+            began_ms = clock()
+            assert (await fetch(client, offset, min_bytes=1_000, partition_max_bytes=1_000)).records
+            waited.append(clock() - began_ms > 400)
+        assert waited == [False, False, True]
