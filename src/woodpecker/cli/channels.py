@@ -150,7 +150,9 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     session: Session = ctx.obj
 
     async def work(desk: Desk) -> dict[str, Any]:
+        from woodpecker.kafka.topic_settings import caveats
         from woodpecker.streaming.core.records import partition_name
+        from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
         from woodpecker.streaming.requests import GetReadPoint, ListCursors, Locate
 
         info = await desk.channel(name)
@@ -164,9 +166,10 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         first, *others = await asyncio.gather(*asked)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await desk.ask_owner(info.pchannel, cursors, what)
-        place = first.position
+        place, settings = first.position, settings_of(info.attributes, info.retention_age_s)
         return {
             **_facts(info),
+            "not_enforced": caveats(settings, active_settings(info.attributes)),
             "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
             "cursors": list(map(_cursor, listed.cursors)),
             "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
@@ -185,6 +188,8 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     found["cursors"] = "\n".join(
         f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
     )
+    if reasons := found.pop("not_enforced"):
+        found["not_enforced"] = "\n".join(f"{key}: {text}" for key, text in reasons.items())
     parts = found.pop("parts")
     if len(parts) > 1:
         found["parts"] = "\n".join(

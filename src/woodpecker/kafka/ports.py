@@ -19,9 +19,11 @@ from msgspec import Struct
 
 from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.streaming.core.groups import Committed, Generation, Group
+from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 
 __all__ = [
     "NAME_RULE",
+    "BatchRules",
     "Connection",
     "Fetched",
     "GroupLog",
@@ -63,7 +65,7 @@ class Reason(StrEnum):
     OUT_OF_RANGE = "out_of_range"  # 1: proven
     GAP = "gap"  # 45: proven
     STALE_PRODUCER = "stale_producer"  # 47
-    BAD_TIME = "bad_time"  # 32: more than an hour ahead of our clock
+    BAD_TIME = "bad_time"  # 32: too far from our clock
     TOO_LARGE = "too_large"  # 10
     EXISTS = "exists"  # 36
     BAD_NAME = "bad_name"  # 17
@@ -107,11 +109,17 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topic:
-    """One topic. ``settings``: those that were given, by Kafka's names (``retention.ms``)."""
+    """One topic.
+
+    Attributes:
+        settings: those that were given, by Kafka's names (``retention.ms``).
+        active: the names of those that were activated (``topic_settings.NEED_ACTIVATION``).
+    """
 
     name: str
     partitions: tuple[PartitionInfo, ...]
     settings: Mapping[str, str] = field(default_factory=dict)
+    active: frozenset[str] = frozenset()
 
 
 class Topics(Protocol):
@@ -151,6 +159,21 @@ class Connection:
     """
 
     refused: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchRules:
+    """What the settings of a topic demand of produced batches.
+
+    Attributes:
+        has_append_time: records get the time of their arrival instead of their producer's.
+        after_max_ms, before_max_ms: how far a record's time may be from our clock; None: any.
+    """
+
+    max_bytes: int = BATCH_MAX_BYTES
+    has_append_time: bool = False
+    after_max_ms: int = AHEAD_MS
+    before_max_ms: int | None = None
 
 
 class NewBatch(Struct, frozen=True, kw_only=True):
@@ -228,6 +251,7 @@ class Partition(Protocol):
 
     vcid: int
     leader_epoch: int
+    rules: BatchRules
 
     @property
     def end(self) -> int:

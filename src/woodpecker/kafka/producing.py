@@ -7,12 +7,22 @@ from functools import partial
 
 from msgspec import Struct
 
+from woodpecker.errors import Corrupt
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.login import open_partition, refusal
-from woodpecker.kafka.ports import NewBatch, Outcome, Partition, Reason, Refused, is_name
-from woodpecker.kafka.records import BadBatch, BatchHead, check
+from woodpecker.kafka.ports import (
+    BatchRules,
+    NewBatch,
+    Outcome,
+    Partition,
+    Reason,
+    Refused,
+    is_name,
+)
+from woodpecker.kafka.records import BadBatch, BatchHead, check, unpack, with_append_time
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
+from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     InitProducerIdRequest,
@@ -28,6 +38,7 @@ from woodpecker.streaming.core.access import Right
 DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
 EARLY_MS = 5_000  # a batch that comes later was sent after its client had heard the refusal
 EARLY_MAX_COUNT = 20_000  # of one connection
+NO_TIME = -1
 INT32_MAX = 0x7FFFFFFF
 THROTTLE_STEP_MS = 1_000  # the other members hear once a second who is waiting for a quota
 
@@ -40,6 +51,7 @@ class _Begun(Struct):
     offset: Outcome | None = None
     error: Error = Error.NONE
     message: str | None = None
+    append_time_ms: int = -1
 
 
 async def produce(tools: Tools, request: ProduceRequest) -> Later:
@@ -90,12 +102,18 @@ async def _wait_for_quotas(tools: Tools, partitions: list[Partition]) -> None:
 
 async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
     try:
-        head = check(memoryview(sent.records or b""))
+        data = sent.records or b""
+        head = check(memoryview(data))
         partition = await _open(tools, one, head)
+        rules, newest_ms = partition.rules, head.newest_ms
+        _obey(tools, rules, data)
+        if rules.has_append_time:
+            one.append_time_ms = newest_ms = tools.runtime.now_us() // 1000
+            data = with_append_time(data, newest_ms)
         batch = NewBatch(
-            data=sent.records or b"",
+            data=data,
             count=head.count,
-            newest_ms=head.newest_ms,
+            newest_ms=newest_ms,
             producer_id=head.producer_id,
             producer_epoch=head.producer_epoch,
             sequence=head.sequence,
@@ -105,6 +123,23 @@ async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
         one.error, one.message = error.error, str(error)
     except Refused as error:
         one.error, one.message = error_of(error), error.message
+
+
+def _obey(tools: Tools, rules: BatchRules, data: bytes) -> None:
+    """Raises: BadBatch: a setting of the topic forbids this batch."""
+    if len(data) > rules.max_bytes:
+        text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
+        raise BadBatch(Error.MESSAGE_TOO_LARGE, text)
+    if rules.before_max_ms is None or rules.has_append_time:
+        return
+    try:
+        records = unpack(data)  # the head does not state the oldest time
+    except Corrupt as error:
+        raise BadBatch(Error.INVALID_RECORD, str(error)) from error
+    oldest_ms = tools.runtime.now_us() // 1000 - rules.before_max_ms
+    if any(NO_TIME != record.time_ms < oldest_ms for record in records):
+        text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
+        raise BadBatch(Error.INVALID_TIMESTAMP, text)
 
 
 async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
@@ -155,7 +190,11 @@ def _finish(
 def _finish_one(one: _Begun) -> ProducePartitionResponse:
     if one.offset is not None:
         try:
-            return ProducePartitionResponse(index=one.index, base_offset=one.offset.result())
+            return ProducePartitionResponse(
+                index=one.index,
+                base_offset=one.offset.result(),
+                log_append_time_ms=one.append_time_ms,
+            )
         except Refused as error:
             one.error, one.message = error_of(error), error.message
     return ProducePartitionResponse(

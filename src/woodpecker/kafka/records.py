@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from msgspec import Struct
 
@@ -23,13 +23,14 @@ _UNCOVERED = struct.Struct(">qiibI")  # what the CRC does not cover, and the CRC
 _COVERED = struct.Struct(">hiqqqhii")
 _PATCH = struct.Struct(">qii")  # base offset, length, leader epoch
 _CRC_FROM = 21
+_NEWEST_AT = 35
 _LENGTH_FROM = 12
 MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
 RECORD_MIN_BYTES = 7
 
-TRANSACTIONAL, CONTROL = 0x10, 0x20
+APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 
 
 class BadBatch(Exception):
@@ -121,7 +122,7 @@ def read_head(data: memoryview | bytes) -> BatchHead:
         attributes=attributes,
         count=count,
         base_ms=first_ms,
-        newest_ms=max(first_ms, newest_ms),
+        newest_ms=newest_ms if attributes & APPEND_TIME else max(first_ms, newest_ms),
         producer_id=producer[0],
         producer_epoch=producer[1],
         sequence=producer[2],
@@ -132,6 +133,15 @@ def head_with(base_offset: int, leader_epoch: int, data: bytes | memoryview) -> 
     """The first 16 bytes of a batch as consumers get it; the rest follows unchanged from byte 16."""
     _, length, _ = _PATCH.unpack_from(data)
     return _PATCH.pack(base_offset, length, leader_epoch)
+
+
+def with_append_time(data: bytes, time_ms: int) -> bytes:
+    """The batch with this time for all of its records. As in Kafka, only its head changes."""
+    batch = bytearray(data)
+    batch[_CRC_FROM + 1] |= APPEND_TIME
+    struct.pack_into(">q", batch, _NEWEST_AT, time_ms)
+    struct.pack_into(">I", batch, _CRC_FROM - 4, crc32c(memoryview(batch)[_CRC_FROM:]))
+    return bytes(batch)
 
 
 # ---------------------------------------------------------------------------------------- unpack
@@ -157,6 +167,8 @@ def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) ->
             records.append(record)
     except IndexError:
         raise Corrupt("a record that ends behind its batch") from None
+    if head.attributes & APPEND_TIME:
+        return [replace(record, time_ms=head.newest_ms) for record in records]
     return records
 
 

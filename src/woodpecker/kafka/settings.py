@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from woodpecker.kafka.ports import Reason, Refused, Topic
-from woodpecker.kafka.records import BATCH_MAX_BYTES
 from woodpecker.kafka.refusals import error_of
 from woodpecker.kafka.tools import Tools
-from woodpecker.kafka.topics import DEFAULT_PARTITIONS
+from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
+from woodpecker.kafka.topics import DEFAULT_PARTITIONS, warn_of_caveats
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
     AlterConfigsResponse,
@@ -28,32 +27,14 @@ TOPIC, BROKER = 2, 4
 OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
 SET, DELETE = 0, 1  # operations
 
-
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """One setting; ``type``: Kafka's number of it (1 boolean, 2 text, 3 int, 5 long, 7 list)."""
-
-    default: str
-    type: int
-
-
-# What tools and Kafka Connect look at. Where a value cannot be changed, it says what is so.
-OF_TOPICS = {
-    "cleanup.policy": Setting("delete", 7),
-    "compression.type": Setting("producer", 2),
-    "max.message.bytes": Setting(str(BATCH_MAX_BYTES), 3),
-    "message.timestamp.type": Setting("CreateTime", 2),
-    "min.insync.replicas": Setting("1", 3),
-    "retention.bytes": Setting("-1", 5),
-    "retention.ms": Setting("-1", 5),
-}
+# What tools and Kafka Connect look at. These cannot be changed, and say what is so.
 OF_BROKERS = {
-    "auto.create.topics.enable": Setting("true", 1),
-    "default.replication.factor": Setting("1", 3),
-    "log.cleanup.policy": Setting("delete", 7),
-    "log.retention.ms": Setting("-1", 5),
-    "message.max.bytes": Setting(str(BATCH_MAX_BYTES), 3),
-    "num.partitions": Setting(str(DEFAULT_PARTITIONS), 3),
+    "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
+    "log.cleanup.policy": SETTINGS["cleanup.policy"],
+    "log.retention.ms": SETTINGS["retention.ms"],
+    "message.max.bytes": SETTINGS["max.message.bytes"],
+    "num.partitions": Setting(Effect.APPLIED, Type.INT, str(DEFAULT_PARTITIONS)),
 }
 
 
@@ -77,7 +58,11 @@ async def describe_configs(
 async def _settings(tools: Tools, asked: AskedResource, *, synonyms: bool) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
         topic = await _topic(tools, asked.resource_name)
-        shown = _shown(OF_TOPICS, topic.settings, OF_TOPIC)
+        shown = _shown(SETTINGS, topic.settings, OF_TOPIC)
+        reasons = caveats(topic.settings, topic.active)
+        for one in shown:
+            if one.name in reasons:
+                one.documentation = f"Not enforced: {reasons[one.name]}."
     elif asked.resource_type == BROKER:
         given = {"auto.create.topics.enable": str(tools.auto_create).lower()}
         shown = _shown(OF_BROKERS, given, OF_BROKER)
@@ -102,15 +87,16 @@ async def _topic(tools: Tools, name: str) -> Topic:
 def _shown(
     known: Mapping[str, Setting], given: Mapping[str, str], source: int
 ) -> list[SettingResponse]:
-    """All that are known or given, by name."""
+    """All that are given or have a default, by name."""
+    values = {name: one.default for name, one in known.items() if one.default is not None}
     return [
         SettingResponse(
             name=name,
-            value=given.get(name, known[name].default if name in known else ""),
+            value=value,
             config_source=source if name in given else DEFAULT,
-            config_type=known[name].type if name in known else 2,
+            config_type=known[name].type if name in known else Type.STRING,
         )
-        for name in sorted({*known, *given})
+        for name, value in sorted({**values, **given}.items())
     ]
 
 
@@ -167,7 +153,9 @@ async def _configure(
     if answer.resource_type != TOPIC:
         text = "only settings of topics can be changed; those of the service are given to `up`"
         raise Refused(Reason.INVALID, text)
-    if validate_only:
-        await _topic(tools, answer.resource_name)
-    else:
-        await tools.topics.configure(answer.resource_name, changes)
+    name = answer.resource_name
+    # A topic that is not found is refused by ``configure``, which also tells the audit trail.
+    for topic in [await _topic(tools, name)] if validate_only else await tools.topics.find([name]):
+        check(changes, topic.settings)
+    if not validate_only:
+        warn_of_caveats(await tools.topics.configure(name, changes), changes)

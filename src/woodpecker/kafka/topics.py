@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+import logging
+from collections.abc import Awaitable, Collection, Sequence
 
+from woodpecker.kafka import topic_settings
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.ports import NAME_RULE, Reason, Refused, Topic, is_name
 from woodpecker.kafka.refusals import error_of
@@ -33,6 +35,8 @@ DEFAULT_PARTITIONS = 1
 INTERNAL = frozenset(
     {"__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"}
 )
+
+_log = logging.getLogger("woodpecker.kafka")
 
 
 # -------------------------------------------------------------------------------------- metadata
@@ -153,16 +157,25 @@ async def _create(tools: Tools, topic: NewTopic, *, validate_only: bool) -> None
     if count < 1:
         raise Refused(Reason.BAD_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
+    topic_settings.check(settings)
     there = Refused(Reason.EXISTS, f"Topic '{topic.name}' already exists.")  # scripts know the text
     if validate_only:
         if await tools.topics.find([topic.name]):
             raise there
         return
     try:
-        await tools.topics.create(topic.name, count, settings)
+        made = await tools.topics.create(topic.name, count, settings)
     except Refused as refused:
         is_topic = refused.reason is Reason.EXISTS and await tools.topics.find([topic.name])
         raise (there if is_topic else refused) from None  # else a partition's name is taken
+    warn_of_caveats(made, settings)
+
+
+def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:
+    """Log each of the settings just given that the topic does not enforce."""
+    for name, reason in topic_settings.caveats(topic.settings, topic.active).items():
+        if name in given:
+            _log.warning("topic %r: %.100r is not enforced: %s", topic.name, name, reason)
 
 
 async def delete_topics(tools: Tools, request: DeleteTopicsRequest) -> DeleteTopicsResponse:

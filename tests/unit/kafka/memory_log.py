@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from woodpecker.kafka.ports import (
+    BatchRules,
     Fetched,
     PartitionInfo,
     Reason,
@@ -29,6 +30,7 @@ class MemoryPartition:
     leader_epoch: int = 1
     batches: list[StoredBatch] = field(default_factory=list)
     start: int = 0
+    rules: BatchRules = field(default_factory=BatchRules)
     bells: list[Any] = field(default_factory=list)
     results: dict[Any, int] = field(default_factory=dict)
 

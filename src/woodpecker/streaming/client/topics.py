@@ -19,13 +19,16 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Reason, Refused, Topic, is_name
+from woodpecker.kafka.topic_settings import NEED_ACTIVATION, OWN_LOG
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.topic_attributes import (
+    ACTIVE_PREFIX,
     PREFIX,
     RETENTION,
     Attributes,
+    active_settings,
     age_of,
     needs_repair,
     repaired,
@@ -44,7 +47,6 @@ from woodpecker.streaming.requests import (
 )
 
 ANSWER_MS = 15_000  # clients of Kafka give up after 30 s
-OWN_LOG = "woodpecker.own.log"  # true: each partition has a log for itself; only when it is created
 MOST_REMEMBERED = 100_000
 LOOK_MS = 50.0
 
@@ -100,7 +102,7 @@ class ChannelTopics:
             name=name,
             request=self._env.runtime.token(),
             partitions=partitions,
-            own_log=settings.get(OWN_LOG, "").lower() == "true",
+            own_log=settings.get(OWN_LOG, "").strip().lower() == "true",
             retention_age_s=age_s,
             attributes=attributes,
         )
@@ -124,7 +126,7 @@ class ChannelTopics:
             name=name,
             retention_age_s=_age_s(settings[RETENTION]) if RETENTION in settings else None,
             attributes=_attributes(given),
-            without=tuple(PREFIX + key for key in settings if key not in given),
+            without=tuple(dict(_attributes({key: "" for key in settings if key not in given}))),
         )
         head = await self._ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
@@ -161,7 +163,8 @@ class ChannelTopics:
     def _topic(self, head: Channel, parts: Sequence[Channel]) -> Topic:
         settings = settings_of(head.attributes, head.retention_age_s)
         partitions = (self._partition(at, one) for at, one in enumerate((head, *parts)))
-        return Topic(name=head.name, partitions=tuple(partitions), settings=settings)
+        active = frozenset(active_settings(head.attributes))
+        return Topic(name=head.name, partitions=tuple(partitions), settings=settings, active=active)
 
     def _partition(self, index: int, channel: Channel) -> PartitionInfo:
         owner = self._env.routing.owner(channel.pchannel)
@@ -187,7 +190,9 @@ class ChannelTopics:
 
 
 def _attributes(settings: Mapping[str, str]) -> Attributes:
-    return tuple((PREFIX + name, value) for name, value in settings.items())
+    stored = [(PREFIX + name, value) for name, value in settings.items()]
+    marks = [(ACTIVE_PREFIX + name, settings[name]) for name in settings if name in NEED_ACTIVATION]
+    return (*stored, *marks)
 
 
 def _age_s(retention_ms: str | None) -> int:

@@ -43,12 +43,14 @@ def judge_records(
     tick: int,
     pressure: Pressure,
     held_back: tuple[int, int] | None = None,
+    ahead_max_ms: int = AHEAD_MS,
 ) -> Records | Again | Refuse:
     """Write it (what is given back), or answer it.
 
     Args:
         held_back: (epoch, sequence) of the first batch of this producer that was refused for the moment on the
             same connection.
+        ahead_max_ms: how far a record's time may be ahead of the tick.
     """
     if records.producer >= 0:
         found = _session(fold, vcid, records, tick, held_back)
@@ -56,7 +58,11 @@ def judge_records(
             return found  # before any other judgement **P**
         if found is not None:
             return Refuse(refusal=found, rests_on=fold.next_seq)
-    refused = _channel(fold, vcid) or _malformed(records, tick) or _pressed(records, pressure)
+    refused = (
+        _channel(fold, vcid)
+        or _malformed(records, tick, ahead_max_ms)
+        or _pressed(records, pressure)
+    )
     return records if refused is None else Refuse(refusal=refused, rests_on=fold.next_seq)
 
 
@@ -102,13 +108,16 @@ def _channel(fold: Fold, vcid: int) -> Refusal | None:
     return None
 
 
-def _malformed(records: Records, tick: int) -> Refusal | None:
+def _malformed(records: Records, tick: int, ahead_max_ms: int) -> Refusal | None:
     if records.size_bytes > BATCH_MAX_BYTES:
         text = f"a batch of {records.size_bytes} bytes; allowed are {BATCH_MAX_BYTES}"
         return Refusal(kind=Class.INVALID, message=text, reason=TOO_LARGE)
     ahead_ms = records.newest_ms - tick // 1000
-    if ahead_ms > AHEAD_MS:
-        text = f"a record's time is {ahead_ms // 1000} s ahead of this node's clock; allowed is an hour"
+    if ahead_ms > ahead_max_ms:
+        text = (
+            f"a record's time is {ahead_ms} ms ahead of this node's clock, and the topic's "
+            f"message.timestamp.after.max.ms is {ahead_max_ms}"
+        )
         return Refusal(kind=Class.INVALID, message=text, reason=BAD_TIME)
     return None
 

@@ -3,6 +3,9 @@
 Each setting is an attribute ``kafka.<name>`` of the topic's first partition, exactly as it was
 given. The age that takes effect is a separate field, in the record and the log of each partition.
 
+Some settings were stored and ignored by release 81fc9c8, and an upgrade must not start to apply
+them. Such a setting is active only while the attribute ``kafka-active.<name>`` has the same value.
+
 [C37] A topic whose ``cleanup.policy`` is ``compact`` alone has no retention age. Age would delete
 the only value of a key, from which applications rebuild their state.
 """
@@ -14,6 +17,7 @@ from collections.abc import Collection, Iterable
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 
 PREFIX = "kafka."
+ACTIVE_PREFIX = "kafka-active."
 RETENTION = "retention.ms"
 POLICY = "cleanup.policy"
 LONG_MAX = (1 << 63) - 1
@@ -58,6 +62,17 @@ def settings_of(attributes: Attributes, age_s: int | None) -> dict[str, str]:
         if age_s is not None:
             settings[RETENTION] = str(min(age_s * 1000, LONG_MAX))
     return settings
+
+
+def active_settings(attributes: Attributes) -> dict[str, str]:
+    """The settings that were activated with the value that they have now."""
+    known = dict(attributes)
+    marked = (name.removeprefix(ACTIVE_PREFIX) for name in known if name.startswith(ACTIVE_PREFIX))
+    return {
+        name: known[PREFIX + name]
+        for name in marked
+        if known.get(PREFIX + name) == known[ACTIVE_PREFIX + name]
+    }
 
 
 def repaired(attributes: Attributes, age_s: int | None) -> tuple[Attributes, int | None]:

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.ports import (
+    BatchRules,
     Connection,
     Fetched,
     NewBatch,
@@ -18,10 +19,11 @@ from woodpecker.kafka.ports import (
     TimedOffset,
 )
 from woodpecker.kafka.records import read_head, unpack
+from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.facts import Cut
 from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.topic_attributes import is_compact_only
+from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
 from woodpecker.streaming.node.kafka.fetching import Fetching, Found
 from woodpecker.streaming.node.kafka.places import Places
 from woodpecker.streaming.node.kafka.producing import Producing
@@ -44,6 +46,7 @@ class LedPartition:
     def __init__(self, life: Life, vcid: int, producing: Producing, epoch_base: int) -> None:
         self.vcid = vcid
         self.leader_epoch = epoch_base + life.term
+        self.rules = BatchRules()
         self._life = life
         self._view = View(life, vcid)
         self._producing = producing
@@ -60,6 +63,7 @@ class LedPartition:
         """Apply the topic's settings, which were read after so many changes were announced."""
         if announced >= self._configured:
             self._configured = announced
+            self.rules = batch_rules(active_settings(topic.attributes))
             self._places.ignores_age = is_compact_only(topic.attributes)
 
     @property
@@ -69,7 +73,9 @@ class LedPartition:
 
     def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
         """Write a batch; its base offset, once it is durable."""
-        return self._producing.put(self.vcid, batch, connection)
+        # An append time is this node's own, but its wall clock may be ahead of its ticks.
+        ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
+        return self._producing.put(self.vcid, batch, connection, ahead_max_ms)
 
     def throttle_ms(self) -> int:
         """How long quotas want the next batch to wait."""

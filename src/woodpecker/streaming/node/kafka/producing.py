@@ -33,6 +33,7 @@ class _Sent(Struct, frozen=True, kw_only=True):
     batch: NewBatch
     records: Records
     connection: Connection
+    ahead_max_ms: int
     done: asyncio.Future[int]
 
 
@@ -44,7 +45,9 @@ class Producing:
         self._waiting: deque[_Sent] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def put(self, vcid: int, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
+    def put(
+        self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
+    ) -> asyncio.Future[int]:
         """Write it after all that came before; its base offset once it is durable. Raises: Refused."""
         done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         records = Records(
@@ -55,7 +58,14 @@ class Producing:
             epoch=batch.producer_epoch,
             sequence=batch.sequence,
         )
-        sent = _Sent(vcid=vcid, batch=batch, records=records, connection=connection, done=done)
+        sent = _Sent(
+            vcid=vcid,
+            batch=batch,
+            records=records,
+            connection=connection,
+            ahead_max_ms=ahead_max_ms,
+            done=done,
+        )
         if self._waiting or not self._life.has_room(_cost_of(sent)):
             self._waiting.append(sent)
             if len(self._waiting) == 1:
@@ -89,6 +99,7 @@ class Producing:
             tick=line.next_tick,
             pressure=life.tools.quotas.pressure(line.fold, sent.vcid, life.pressure, rate=False),
             held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
+            ahead_max_ms=sent.ahead_max_ms,
         )
         match judged:
             case Again(offset=offset):

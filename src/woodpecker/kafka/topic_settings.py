@@ -1,0 +1,211 @@
+"""The table of Kafka's topic settings: which values each takes, and what it does here. Pure.
+
+The manual is tested against this table. ``streaming/core/topic_attributes.py`` stores the values.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import IntEnum, StrEnum
+
+from woodpecker.kafka.ports import BatchRules, Reason, Refused
+from woodpecker.kafka.records import BATCH_MAX_BYTES
+from woodpecker.streaming.core.kafka_admission import AHEAD_MS
+from woodpecker.streaming.core.topic_attributes import LONG_MAX, POLICY, RETENTION
+
+MAX_BYTES = "max.message.bytes"
+TIME_TYPE = "message.timestamp.type"
+AFTER_MS = "message.timestamp.after.max.ms"
+BEFORE_MS = "message.timestamp.before.max.ms"
+OWN_LOG = "woodpecker.own.log"
+RETENTION_BYTES = "retention.bytes"
+# Release 81fc9c8 stored these and ignored them, so they apply only once they are set again.
+NEED_ACTIVATION = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
+TYPO_SIMILARITY = 0.8
+
+_WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
+
+
+class Effect(StrEnum):
+    """What a setting does here."""
+
+    APPLIED = "applied"
+    HARMLESS = "harmless"  # it tunes something of Kafka's brokers that clients cannot observe
+    NOT_ENFORCED = "not enforced"  # it is stored, and the operator is warned
+
+
+class Type(IntEnum):
+    """Kafka's numbers for the types of values."""
+
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """One row of the table.
+
+    Attributes:
+        default: what is described if the topic has no value; None: nothing is.
+        least: the smallest whole number that it takes.
+        words: the words that it takes; none: any text.
+    """
+
+    effect: Effect
+    type: Type
+    default: str | None = None
+    least: int = 0
+    words: tuple[str, ...] = ()
+
+    def expected(self, value: str) -> str:
+        """What the value should be, or "" if it is valid."""
+        value = value.strip()
+        if self.type in (Type.INT, Type.LONG):
+            most = LONG_MAX if self.type is Type.LONG else 0x7FFFFFFF
+            is_valid = _WHOLE_NUMBER.fullmatch(value) and self.least <= int(value) <= most
+            return "" if is_valid else f"a whole number from {self.least} to {most}"
+        if self.type is Type.DOUBLE:
+            return "" if _is_ratio(value) else "a number from 0 to 1"
+        words = ("true", "false") if self.type is Type.BOOLEAN else self.words
+        given = _words(value) if self.type is Type.LIST else {value.lower()}
+        if not words or given <= {word.lower() for word in words}:
+            return ""
+        return " or ".join(words) + (", or both with a comma" if self.type is Type.LIST else "")
+
+
+def _is_ratio(value: str) -> bool:
+    try:
+        return 0 <= float(value) <= 1
+    except ValueError:
+        return False
+
+
+def _words(value: str) -> set[str]:
+    return {word.strip().lower() for word in value.split(",")}
+
+
+_APPLIED, _HARMLESS, _NOT_ENFORCED = Effect
+_CODECS = ("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd")
+
+SETTINGS = {
+    POLICY: Setting(_APPLIED, Type.LIST, "delete", words=("delete", "compact")),
+    RETENTION: Setting(_APPLIED, Type.LONG, "-1", least=-1),
+    MAX_BYTES: Setting(_APPLIED, Type.INT, str(BATCH_MAX_BYTES)),
+    TIME_TYPE: Setting(_APPLIED, Type.STRING, "CreateTime", words=("CreateTime", "LogAppendTime")),
+    AFTER_MS: Setting(_APPLIED, Type.LONG, str(AHEAD_MS)),
+    BEFORE_MS: Setting(_APPLIED, Type.LONG, str(LONG_MAX)),
+    OWN_LOG: Setting(_APPLIED, Type.BOOLEAN),
+    RETENTION_BYTES: Setting(_NOT_ENFORCED, Type.LONG, "-1", least=-LONG_MAX - 1),
+    "delete.retention.ms": Setting(_NOT_ENFORCED, Type.LONG),
+    "max.compaction.lag.ms": Setting(_NOT_ENFORCED, Type.LONG, least=1),
+    "min.compaction.lag.ms": Setting(_NOT_ENFORCED, Type.LONG),
+    "min.cleanable.dirty.ratio": Setting(_NOT_ENFORCED, Type.DOUBLE),
+    "message.timestamp.difference.max.ms": Setting(_NOT_ENFORCED, Type.LONG),
+    "compression.type": Setting(_HARMLESS, Type.STRING, "producer", words=_CODECS),
+    "compression.gzip.level": Setting(_HARMLESS, Type.INT, least=-1),
+    "compression.lz4.level": Setting(_HARMLESS, Type.INT),
+    "compression.zstd.level": Setting(_HARMLESS, Type.INT, least=-131_072),
+    "min.insync.replicas": Setting(_HARMLESS, Type.INT, "1"),
+    "unclean.leader.election.enable": Setting(_HARMLESS, Type.BOOLEAN),
+    "leader.replication.throttled.replicas": Setting(_HARMLESS, Type.LIST),
+    "follower.replication.throttled.replicas": Setting(_HARMLESS, Type.LIST),
+    "flush.messages": Setting(_HARMLESS, Type.LONG),
+    "flush.ms": Setting(_HARMLESS, Type.LONG),
+    "segment.bytes": Setting(_HARMLESS, Type.INT),
+    "segment.index.bytes": Setting(_HARMLESS, Type.INT),
+    "segment.jitter.ms": Setting(_HARMLESS, Type.LONG),
+    "segment.ms": Setting(_HARMLESS, Type.LONG),
+    "index.interval.bytes": Setting(_HARMLESS, Type.INT),
+    "file.delete.delay.ms": Setting(_HARMLESS, Type.LONG),
+    "preallocate": Setting(_HARMLESS, Type.BOOLEAN),
+    "remote.storage.enable": Setting(_HARMLESS, Type.BOOLEAN),
+    "remote.log.copy.disable": Setting(_HARMLESS, Type.BOOLEAN),
+    "remote.log.delete.on.disable": Setting(_HARMLESS, Type.BOOLEAN),
+    "local.retention.bytes": Setting(_HARMLESS, Type.LONG, least=-2),
+    "local.retention.ms": Setting(_HARMLESS, Type.LONG, least=-2),
+    "message.downconversion.enable": Setting(_HARMLESS, Type.BOOLEAN),
+    "message.format.version": Setting(_HARMLESS, Type.STRING),
+}
+
+
+def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = None) -> None:
+    """Refuse a setting whose intended effect would be lost. Anything else at most gets a caveat.
+
+    Args:
+        given: the new values; None deletes one.
+        stored: the settings of the topic, if it exists. Tools send them back unchanged.
+
+    Raises:
+        Refused: BAD_CONFIG, with the name of the setting.
+    """
+    for name, value in given.items():
+        if value is None or (stored is not None and stored.get(name) == value):
+            continue
+        problem = _problem(name, value)
+        if not problem and name == OWN_LOG and stored is not None:
+            problem = "can only be set when the topic is created"
+        if problem:
+            raise Refused(Reason.BAD_CONFIG, f"{name}={value[:100]!r} {problem}")
+
+
+def _problem(name: str, value: str) -> str:
+    setting = SETTINGS.get(name)
+    if setting is not None:
+        expected = setting.effect is not Effect.HARMLESS and setting.expected(value)
+        return f"is invalid: give {expected}" if expected else ""
+    # Other brokers have settings of their own, so only a near miss of one that matters is refused.
+    names = [known for known, one in SETTINGS.items() if one.effect is not Effect.HARMLESS]
+    meant = get_close_matches(name.lower()[:100], names, 1, TYPO_SIMILARITY)
+    return f"is not a setting of topics; did you mean {meant[0]}?" if meant else ""
+
+
+def caveats(settings: Mapping[str, str], active: Collection[str]) -> dict[str, str]:
+    """The settings that are not enforced, each with the reason. ``active``: those activated."""
+    found = {
+        name: _caveat(name, value, is_active=name in active) for name, value in settings.items()
+    }
+    return {name: reason for name, reason in found.items() if reason}
+
+
+def _caveat(name: str, value: str, *, is_active: bool) -> str:
+    setting = SETTINGS.get(name)
+    if setting is None:
+        return "this setting is not known"
+    if expected := setting.expected(value):
+        return f"the value should be {expected}"
+    if setting.default is not None and value.strip().lower() == setting.default.lower():
+        return ""
+    if name in NEED_ACTIVATION and not is_active:
+        return "it was stored without being applied; set it again with a Kafka client to apply it"
+    if name == MAX_BYTES and int(value) > BATCH_MAX_BYTES:
+        return f"batches are limited to {BATCH_MAX_BYTES} bytes"
+    return _missing_feature(name, value, setting)
+
+
+def _missing_feature(name: str, value: str, setting: Setting) -> str:
+    if name == POLICY and "compact" in _words(value):
+        return "there is no compaction yet, so older values of a key are kept"
+    return "this is not implemented yet" if setting.effect is Effect.NOT_ENFORCED else ""
+
+
+def batch_rules(active: Mapping[str, str]) -> BatchRules:
+    """What the activated settings of a topic demand of the batches of Kafka producers."""
+    valid = {
+        name: value.strip()
+        for name, value in active.items()
+        if name in NEED_ACTIVATION and not SETTINGS[name].expected(value)
+    }
+    before_ms = int(valid.get(BEFORE_MS, LONG_MAX))
+    return BatchRules(
+        max_bytes=int(valid.get(MAX_BYTES, BATCH_MAX_BYTES)),
+        has_append_time=valid.get(TIME_TYPE, "").lower() == "logappendtime",
+        after_max_ms=int(valid.get(AFTER_MS, AHEAD_MS)),
+        before_max_ms=None if before_ms == LONG_MAX else before_ms,
+    )

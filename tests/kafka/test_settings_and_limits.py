@@ -1,0 +1,81 @@
+"""Settings, quotas and limits as librdkafka meets them on a running server."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import pytest_asyncio
+from confluent_kafka import (
+    TIMESTAMP_LOG_APPEND_TIME,
+    Consumer,
+    KafkaError,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, NewTopic
+from tests.integration.streaming_kit import run, up
+
+TIMEOUT_S = 60
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def server(tmp_path_factory):
+    """The store and the client options of a server with a rate quota on ``slow.*``."""
+    directory = tmp_path_factory.mktemp("limits")
+    run(directory / "store", "log", "create", "first")
+    run(directory / "store", "quota", "set", "slow.*", "--rate", "200kB/s")
+    service = up(directory)
+    service.argv += ["--kafka", "127.0.0.1:0"]
+    try:
+        address = (await service.start())["kafka"]
+        yield directory / "store", {"bootstrap.servers": address}
+    finally:
+        service.cleanup()
+
+
+def produce(options, topic, values, **more):
+    reports, producer = [], Producer(options)
+    for value in values:
+        producer.produce(topic, value, on_delivery=lambda *one: reports.append(one), **more)
+    assert producer.flush(TIMEOUT_S) == 0
+    return reports
+
+
+def consume(options, topic, count):
+    consumer = Consumer(options | {"group.id": "reader", "check.crcs": True})
+    try:
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        return consumer.consume(count, TIMEOUT_S)
+    finally:
+        consumer.close()
+
+
+def test_settings_are_applied_or_shown_as_not_enforced(server):
+    store, options = server
+    settings = {
+        "message.timestamp.type": "LogAppendTime",
+        "max.message.bytes": "1000",
+        "retention.bytes": "5",
+    }
+    admin = AdminClient(options)
+    admin.create_topics([NewTopic("strict", 1, 1, config=settings)])["strict"].result(TIMEOUT_S)
+    ((error, _),) = produce(options, "strict", [bytes(2_000)])
+    assert error.code() == KafkaError.MSG_SIZE_TOO_LARGE
+    ((_, sent),) = produce(options, "strict", [b"small"], timestamp=1_000)
+    (read,) = consume(options, "strict", 1)
+    assert read.timestamp() == sent.timestamp()
+    assert read.timestamp()[0] == TIMESTAMP_LOG_APPEND_TIME
+    assert read.timestamp()[1] > 1_000
+    described = json.loads(run(store, "--output", "json", "channel", "describe", "strict"))
+    assert list(described["not_enforced"]) == ["retention.bytes"]
+
+
+@pytest.mark.parametrize("acks", [-1])
+def test_a_producer_above_its_quota_keeps_all_its_messages_in_order(server, acks):
+    _, options = server
+    values, throttles = [b"%10000d" % number for number in range(40)], []
+    slow = options | {"acks": acks, "batch.size": 20_000, "throttle_cb": throttles.append}
+    assert not any(error for error, _ in produce(slow, f"slow.{acks}", values))
+    assert [one.value() for one in consume(options, f"slow.{acks}", len(values))] == values
+    assert throttles or acks == 0
