@@ -8,6 +8,8 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.coordinator.changing import Changes
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -148,3 +150,42 @@ async def test_the_longest_retention_that_the_release_stored_is_described_as_a_l
         request = CreateChannel(name="t", request="r", retention_age_s=9223372036854776)
         await service.tools.topics._ask(request, "create")
         assert await service.connect().settings("t") == {"retention.ms": str(2**63 - 1)}
+
+
+@on_virtual_time
+async def test_setting_compact_undoes_an_interrupted_change_to_delete(monkeypatch):
+    tell_leader = Changes._tell_leader
+
+    async def crash_at_the_first_partition(self, record, age_s):
+        if not record.topic:
+            raise Refused(Refusal(kind=Class.INVALID, message="the coordinator has crashed"))
+        await tell_leader(self, record, age_s)
+
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", COMPACT, partitions=2)
+        with monkeypatch.context() as patch:
+            patch.setattr(Changes, "_tell_leader", crash_at_the_first_partition)
+            assert (await client.alter("t", {"cleanup.policy": "delete"})).error_code
+        await client.alter("t", {"cleanup.policy": "compact"})
+        lives = [owner.serving for owner in service.node.owners.values()]
+        channels = [one for life in lives for one in life.line.fold.vchannels.values()]
+        assert [one.retention_age_s for one in channels] == [None, None]
+
+
+@pytest.mark.parametrize("change", [{"retention.ms": "86400000"}, {"cleanup.policy": "compact"}])
+@on_virtual_time
+async def test_messages_that_are_shown_again_can_be_fetched_from_the_log(change):
+    async with a_service() as service:
+        client, sent = service.connect(), [b"%d" % number for number in range(100)]
+        await client.create("t", {"retention.ms": "2000"})
+        for value in sent:
+            await client.produce("t", batch(value))
+        await asyncio.sleep(15)
+        assert await service.values("t") == []
+        await client.alter("t", change)
+        await asyncio.sleep(15)
+        async with asyncio.timeout(10):
+            partition = await service.tools.partitions.open("t", 0)
+            assert (await partition.fetch(0, 1 << 20, 1_000)).batches
+        assert await service.values("t") == sent

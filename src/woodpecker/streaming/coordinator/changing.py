@@ -49,7 +49,9 @@ class Changes:
             raise is_partition(record)
         _, age_s = _changed(record, request)
         count = await self._grow(record, request.partitions)
-        if request.retention_age_s is not None or age_s != record.retention_age_s:
+        names = (*dict(request.attributes), *request.without)
+        is_age_given = request.retention_age_s is not None
+        if is_age_given or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
             for partition in await self._partitions.of(record):
                 await self._keep(partition, age_s)
             await self._tell_leader(record, age_s)
@@ -71,7 +73,6 @@ class Changes:
                 "anything; set cleanup.policy=compact,delete if its messages should expire",
                 record.name,
             )
-        names = (*dict(request.attributes), *request.without)
         if any(name.startswith(topic_attributes.PREFIX) for name in names):
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             for partition in [after, *await self._partitions.of(after)]:

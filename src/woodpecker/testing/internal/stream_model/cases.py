@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
@@ -10,4 +11,4 @@ from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 
-PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, RECORDS)
+PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, RECORDS, COMPACTED)
