@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.audit import note
+from woodpecker.cli.exposure import warn_of_readable_secret
 from woodpecker.cli.output import print_json
 from woodpecker.cli.session import Session
 from woodpecker.errors import NotFound
@@ -62,4 +63,6 @@ async def _work(client: Client, *, demand: bool, renew: bool) -> str:
     if demand:
         await access.change(lambda rules: replace(rules, demands_secret=True))
         await note(client, "the cluster's secret is demanded")
+    if demand or renew:
+        warn_of_readable_secret(client.environment.catalog.store.url)
     return (await access.load()).secrets[0]

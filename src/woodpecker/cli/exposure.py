@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import shlex
 import stat
+import sys
 from pathlib import Path
+from urllib.parse import unquote
 
 
 def others_can_read(path: Path) -> bool:
@@ -19,3 +22,20 @@ def others_can_read(path: Path) -> bool:
         return False
     needed = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(mode) else 0)
     return mode & needed == needed and all(way & stat.S_IXOTH for way in ways)
+
+
+def warn_of_readable_secret(metadata_url: str) -> None:
+    """Warn if other users of this machine can read the cluster's secret, which lets them past all grants."""
+    scheme, _, place = metadata_url.partition("://")
+    if scheme not in ("sqlite", "file"):
+        return
+    path = Path(place if scheme == "sqlite" else unquote(place))
+    if others_can_read(path):
+        # SQLite keeps recent writes in files beside its database. Only a store's directory is ours to close.
+        target = shlex.quote(str(path.parent if path.name == "metadata.sqlite" else path))
+        target += "" if scheme == "file" or path.name == "metadata.sqlite" else "*"
+        print(
+            f"warning: other users of this machine can read the cluster's secret in {path}, and with it do "
+            f"everything: run `chmod o-rwx {target}`, then `woodpecker cluster secret --renew`",
+            file=sys.stderr,
+        )

@@ -9,6 +9,7 @@ import typer
 
 from woodpecker.cli.audit import note
 from woodpecker.cli.commands import Group
+from woodpecker.cli.exposure import warn_of_readable_secret
 from woodpecker.cli.output import print_json, print_table, time_text
 from woodpecker.cli.session import Session
 from woodpecker.errors import InvalidRequest
@@ -82,6 +83,7 @@ def add(
         await note(
             client, f"user {name} is added, or has a new key; granted: {rights or 'nothing'}"
         )
+        warn_of_readable_secret(client.environment.catalog.store.url)
         return key, await records.load()
 
     key, rules = session.with_client(work)
