@@ -30,6 +30,7 @@ GRANTS = {
     "operate": [("operate", "*")],
     "auditor": [("operate", "*"), ("read", "*")],
     "shop": [("read", "shop")],
+    "db": [("read", "db"), ("read", "solo:0")],
     "both": [("read", "shop"), ("read", "pay.*")],
 }
 

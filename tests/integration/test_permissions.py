@@ -329,9 +329,9 @@ async def produce_request(_):
     return records.ProduceRequest(acks=-1, timeout_ms=10_000, topic_data=[topic])
 
 
-def fetch_request():
-    part = records.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1000)
-    topic = records.FetchTopic(topic=TOPIC, partitions=[part])
+def fetch_request(name=TOPIC, index=0):
+    part = records.FetchPartition(partition=index, fetch_offset=0, partition_max_bytes=1000)
+    topic = records.FetchTopic(topic=name, partitions=[part])
     return records.FetchRequest(max_wait_ms=0, min_bytes=0, topics=[topic])
 
 
@@ -524,3 +524,14 @@ async def test_the_logs_of_the_service_take_operate_and_read_on_everything(servi
     path = f"/logs/stream.{service.channel.pchannel}/entries?from=0"
     for user in ("auditor", f":{service.secret}"):
         assert PAYLOAD.decode() in str((await service.http(user, path))[1])
+
+
+async def test_a_grant_covers_partitions_and_no_channel_that_is_named_like_one(service):
+    async with service.client() as client:
+        await client.create_channel("db", partitions=2)
+        await client.create_channels(["db:5432", "solo"])
+    for name, is_allowed in (("db:0", True), ("db:1", True), ("db:5432", False), ("solo:0", False)):
+        assert await http(f"/channels/{name}/messages")(service, "db") == is_allowed, name
+    assert await kafka(fetch_request("db", 1))(service, "db")
+    assert not await kafka(fetch_request("db", 5432))(service, "db")
+    assert not await kafka(fetch_request("db:5432", 0))(service, "db")

@@ -86,10 +86,10 @@ async def _ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask)
         case requests.CreateChannel():
             return await _create(guard, request, ask)
         case requests.ChangeChannel(name=name) | requests.DeleteChannel(name=name):
-            guard.check(Right.MANAGE, name)
+            await _check(guard, Right.MANAGE, name, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
-                guard.check(Right.WRITE, name)
+                await _check(guard, Right.WRITE, name, ask)
             return await _of_own_broadcast(caller, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(caller, request, ask)
@@ -128,14 +128,23 @@ async def _check_count(guard: Guard, request: requests.CreateChannel, ask: Ask) 
             raise Refused(channels_problem(names, most))
 
 
+async def _check(guard: Guard, right: Right, name: str, ask: Ask) -> None:
+    """As ``Guard.check``, for a name that may be that of a partition."""
+    topic = ""
+    if guard.needs_topic(name, CALLER.get()):
+        found = await ask(requests.Locate(names=(name,)))
+        topic = next((channel.topic for channel in found.channels), "")
+    guard.check(right, name, topic)
+
+
 async def _create(guard: Guard, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
     refusal = guard.refusal(Right.MANAGE, request.name, CALLER.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
-    if request.exist_ok and guard.sees(request.name):  # opens what is there
+    if request.exist_ok:  # opens what is there
         found = await ask(requests.Locate(names=(request.name,)))
-        if found.channels:
-            return cast("requests.Channel", found.channels[0])
+        if seen := _seen(guard, found.channels):
+            return seen[0]
     text = f"{CALLER.get().who} may not create {request.name!r}: that takes the right manage"
     raise Refused(Refusal(kind=Class.DENIED, message=text))
 
@@ -157,14 +166,14 @@ async def _list(
         left = request.limit - len(found)
         page = await ask(replace(request, prefix=prefix, limit=max(left, 1)))
         grant = Grant(right=Right.READ, names=names)
-        found += [one for one in page.channels if grant.fits(one.name)]
+        found += [one for one in _seen(guard, page.channels) if grant.fits(one.name)]
         if (page.more and names.endswith("*")) or len(found) > request.limit:
             return requests.Channels(channels=found[: request.limit], more=True)
     return requests.Channels(channels=found)
 
 
 def _seen(guard: Guard, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
-    return [channel for channel in channels if guard.sees(channel.name)]
+    return [channel for channel in channels if guard.sees(channel.name, channel.topic)]
 
 
 async def _of_own_broadcast(

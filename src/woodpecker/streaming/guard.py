@@ -40,6 +40,7 @@ from woodpecker.streaming.core.access import (
     User,
     Verdict,
     Who,
+    depends_on_topic,
     known_by_certificate,
     may,
     may_use_group,
@@ -89,11 +90,13 @@ class Guard:
     Attributes:
         rules: as last read; None: they were never read, and nobody but members is let in.
         on_event: takes what belongs in the audit trail.
+        topics: by vcid, the channel whose partition it is, or "", as far as visitors have looked that up.
     """
 
     def __init__(self, keyring: Keyring, runtime: Runtime, rules: Rules | None = None) -> None:
         self.rules = rules
         self.on_event: Callable[[Event], None] = lambda _: None
+        self.topics: dict[int, str] = {}
         self._keyring = keyring
         self._runtime = runtime
         self._members: dict[
@@ -142,9 +145,10 @@ class Guard:
         """Whether whoever comes is let in, and may do everything."""
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
-    def refusal(self, right: Right, name: str, caller: Caller) -> Refusal | None:
+    def refusal(self, right: Right, name: str, caller: Caller, topic: str = "") -> Refusal | None:
         """Why ``caller`` may not do that to the channel ``name``; None: he may.
 
+        ``topic``: the channel whose partition it is, by its record.
         NOT_FOUND: as far as he may know there is no such channel. DENIED: he has no such right.
         """
         who = caller.who
@@ -152,7 +156,7 @@ class Guard:
             return None
         if self.rules is None:
             return unread()
-        verdict = may(self.rules, who, right, name)
+        verdict = may(self.rules, who, right, name, topic)
         if verdict is Verdict.YES:
             return None
         if verdict is Verdict.UNSEEN:
@@ -161,16 +165,20 @@ class Guard:
         text = f"{who} may not {what}: {_advice(who, right, name)}"
         return Refusal(kind=Class.DENIED, message=text)
 
-    def check(self, right: Right, name: str = "") -> None:
+    def check(self, right: Right, name: str = "", topic: str = "") -> None:
         """Raises: Refused: as ``refusal`` says of who asks."""
-        refusal = self.refusal(right, name, CALLER.get())
+        refusal = self.refusal(right, name, CALLER.get(), topic)
         if refusal is not None:
             raise Refused(refusal)
 
-    def sees(self, name: str) -> bool:
+    def sees(self, name: str, topic: str = "") -> bool:
         """Whether who asks may know of the channel ``name``."""
-        refusal = self.refusal(Right.READ, name, CALLER.get())
+        refusal = self.refusal(Right.READ, name, CALLER.get(), topic)
         return refusal is None or refusal.kind is Class.DENIED
+
+    def needs_topic(self, name: str, caller: Caller) -> bool:
+        """Whether ``refusal`` has to be told whose partition ``name`` is, which takes a look at its record."""
+        return self.rules is not None and depends_on_topic(self.rules, caller.who, name)
 
     def group_refusal(self, group: str, caller: Caller) -> Refusal | None:
         """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""

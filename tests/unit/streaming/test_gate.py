@@ -16,7 +16,7 @@ from woodpecker.streaming.guard import CALLER, Caller, Guard
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 CHANNELS = [
-    requests.Channel(name=name, vcid=number, pchannel="p0")
+    requests.Channel(name=name, vcid=number, pchannel="p0", topic=name.rpartition(":")[0])
     for number, name in enumerate(["a.x", "a.x:1", "a.y", "b.x", "b.x:1"])
 ]
 ANN = Who(user="ann")

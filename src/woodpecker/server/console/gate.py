@@ -61,7 +61,7 @@ class Gate(Protocol):
     def is_current(self, visitor: Visitor) -> bool:
         """Whether what he was known by still counts."""
 
-    def refusal(self, right: Right, name: str, visitor: Visitor) -> Refusal | None:
+    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
         """Why he may not do that; None: he may."""
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
@@ -91,9 +91,9 @@ class UsersOnly:
         """See ``Gate``."""
         return self._guard.is_current(visitor)
 
-    def refusal(self, right: Right, name: str, visitor: Visitor) -> Refusal | None:
+    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
         """See ``Gate``."""
-        return self._guard.refusal(right, name, visitor or Caller())
+        return self._guard.refusal(right, name, visitor or Caller(), topic)
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """See ``Gate``."""
@@ -118,7 +118,7 @@ class OwnerOnly:
         """Until the command ends."""
         return bool(visitor == OWNER)
 
-    def refusal(self, right: Right, name: str, visitor: Visitor) -> Refusal | None:
+    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
         """He may see everything."""
         return None
 
@@ -178,14 +178,14 @@ class Reception:
             await self._runtime.sleep_ms(WRONG_KEY_MS)
             raise TurnedAway(LOGIN, error.refusal.message) from None
 
-    def check(self, right: Right | None, name: str, visitor: Visitor) -> None:
+    def check(self, right: Right | None, name: str, visitor: Visitor, topic: str = "") -> None:
         """Raises: TurnedAway: he may not do that to the channel ``name``, or is nobody any more."""
         gate = self._find_gate()
         if gate.is_open:
             return
         if visitor is None or not gate.is_current(visitor):
             raise TurnedAway(LOGIN, gate.how)
-        refusal = None if right is None else gate.refusal(right, name, visitor)
+        refusal = None if right is None else gate.refusal(right, name, visitor, topic)
         if refusal is not None:
             gate.note(str(right), name, visitor, refusal.message)
             raise TurnedAway(str(refusal.kind), refusal.message)

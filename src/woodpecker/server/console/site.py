@@ -28,12 +28,13 @@ from woodpecker.errors import (
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import door
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
-from woodpecker.server.console.gate import VISITOR, TurnedAway, Visitor
+from woodpecker.server.console.gate import VISITOR, TurnedAway, Visitor, visiting_user
 from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.routes import ROOT, ROUTES, STREAM_TYPE, Route, document
 from woodpecker.server.console.sight import Sight, View
 from woodpecker.server.http import Page, Request, Stream
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.access import Right, possible_topic
+from woodpecker.streaming.requests import Locate
 
 ANSWER_S = 30.0
 EVENT_MS = 250.0  # between two events of the live tail
@@ -153,13 +154,19 @@ class Visit:
         self._wanted = wanted
         self._shown = shown
         self._visitor: Visitor = None
+        self._channel = (
+            getattr(wanted, "name", "") if route.right not in (None, Right.OPERATE) else ""
+        )
+        self._topic = ""
         self._context: AbstractAsyncContextManager[LiveTail] | None = None
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
         """The answer, or what a stream takes its events from. Raises: TurnedAway, what the route raises."""
         self._visitor = await self._sight.reception.greet(self._shown)
-        self._check()
         VISITOR.set(self._visitor)
+        if visiting_user() and possible_topic(self._channel):
+            await self._resolve()
+        self._check()
         if not self._route.is_stream:
             answer = await self._route.work(self._sight, self._wanted)
             is_preview = isinstance(answer, Change) and not answer.is_done
@@ -181,9 +188,17 @@ class Visit:
         if self._context is not None:
             await self._context.__aexit__(None, None, None)
 
+    async def _resolve(self) -> None:
+        """Find what a name like ``orders:1`` opens: a partition, or a channel of its own."""
+        name = self._channel
+        located = await self._sight.ask(Locate(names=(name,)), f"find channel {name!r}")
+        if located.channels:
+            self._topic = located.channels[0].topic
+        else:
+            self._channel = name.removesuffix(":0")  # the first partition has the topic's name
+
     def _check(self) -> None:
-        name = getattr(self._wanted, "name", "") if self._route.right is not Right.OPERATE else ""
-        self._sight.reception.check(self._route.right, name, self._visitor)
+        self._sight.reception.check(self._route.right, self._channel, self._visitor, self._topic)
 
 
 class _Events:

@@ -55,11 +55,23 @@ class Grant:
     names: str = "*"
 
     def fits(self, name: str) -> bool:
-        """Whether it is about ``name``."""
+        """Whether it is about ``name``, if every name of the form ``TOPIC:NUMBER`` is taken for a partition."""
+        return self.covers(name, possible_topic(name))
+
+    def covers(self, name: str, topic: str = "") -> bool:
+        """Whether it is about the channel ``name``. ``topic``: the channel whose partition that is, if any."""
         if self.names.endswith("*"):
             return name.startswith(self.names[:-1])
-        channel, _, number = name.rpartition(":")
-        return self.names == name or (self.names == channel and number.isdecimal())  # a partition
+        return self.names in (name, topic)
+
+
+def possible_topic(name: str) -> str:
+    """The channel of which ``name`` may be a partition; "": none.
+
+    Only its record tells whether it is one: ``db:5432`` may as well be a channel of its own.
+    """
+    topic, _, number = name.rpartition(":")
+    return topic if number.isdecimal() else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,15 +149,15 @@ ANYBODY = Who()
 MEMBER = Who(is_member=True)
 
 
-def may(rules: Rules, who: Who, right: Right, name: str = "") -> Verdict:
-    """Whether ``who`` has ``right``, on the channel ``name`` unless it is ``operate``."""
+def may(rules: Rules, who: Who, right: Right, name: str = "", topic: str = "") -> Verdict:
+    """Whether ``who`` has ``right``, on the channel ``name`` unless it is ``operate``. ``topic``: see ``covers``."""
     if who.is_member or rules.is_open:
         return Verdict.YES
     grants = grants_of(rules, who)
     if right is Right.OPERATE:
         has = any(grant.right is Right.OPERATE for grant in grants)
         return Verdict.YES if has else Verdict.NO
-    fitting = [g.right for g in grants if g.right is not Right.OPERATE and g.fits(name)]
+    fitting = [g.right for g in grants if g.right is not Right.OPERATE and g.covers(name, topic)]
     if right in fitting:
         return Verdict.YES
     return Verdict.NO if fitting else Verdict.UNSEEN
@@ -154,6 +166,12 @@ def may(rules: Rules, who: Who, right: Right, name: str = "") -> Verdict:
 def sees(rules: Rules, who: Who, name: str) -> bool:
     """Whether ``who`` may know of the channel ``name``."""
     return may(rules, who, Right.READ, name) is not Verdict.UNSEEN
+
+
+def depends_on_topic(rules: Rules, who: Who, name: str) -> bool:
+    """Whether it matters for ``who`` if ``name`` is a partition: a grant names exactly its possible topic."""
+    topic = possible_topic(name)
+    return bool(topic) and any(grant.names == topic for grant in grants_of(rules, who))
 
 
 def may_use_group(rules: Rules, who: Who, group: str) -> bool:

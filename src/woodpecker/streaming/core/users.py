@@ -49,6 +49,8 @@ def with_user(
 ) -> Rules:
     """The user is there, with these grants too. Raises: InvalidRequest: too many, or another has the certificate."""
     check_name(name, "user")
+    if name not in rules.users:
+        _check_no_overlap(rules, name)
     user = rules.users.get(name) or User(name=name)
     other = next((u.name for u in rules.users.values() if u.certificate == certificate), name)
     if certificate and other != name:
@@ -131,6 +133,16 @@ def with_secret(rules: Rules, secret: str) -> Rules:
 def with_newest_secret(rules: Rules) -> Rules:
     """Older secrets count no longer."""
     return replace(rules, secrets=rules.secrets[:1])
+
+
+def _check_no_overlap(rules: Rules, name: str) -> None:
+    """Producers are stored as ``USER:PRODUCER``, so users ``a`` and ``a:b`` could fence each other."""
+    for other in rules.users:
+        if name.startswith(f"{other}:") or other.startswith(f"{name}:"):
+            raise InvalidRequest(
+                f"users {name} and {other} would share the names of their producers, because one is the "
+                "other followed by ':': choose another name"
+            )
 
 
 def _user(rules: Rules, name: str) -> User:

@@ -106,6 +106,8 @@ class Consumption:
             match frame:
                 case frames.Subscribe():
                     await self._outbox.wait_below(most_bytes)  # the client has to read, too
+                    life = self._life
+                    await self._visitor.look_up(life.tools.records, life.line.fold, frame.vcid)
                     self._subscribe(frame)
                 case frames.Credit():
                     self._credit(frame)

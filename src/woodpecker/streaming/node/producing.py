@@ -122,6 +122,9 @@ class Production:
                 await self._answered.wait()
             await self._outbox.wait_below(CREDIT_BYTES)  # the client has to read, too
             if isinstance(frame, frames.Batch):
+                fold = self._life.line.fold
+                if self._visitor.is_undecided(Right.WRITE, fold, frame.vcid):
+                    await self._visitor.look_up(self._life.tools.records, fold, frame.vcid)
                 cost = cost_of(frame.messages)
                 await self._life.wait_for_room(cost)
                 self._batch(frame, cost)

@@ -268,12 +268,14 @@ class StreamingNode:
         name = request.pchannel  # type: ignore[attr-defined]  # all of these have one
         life = self.life_of(name)
         visitor = Visitor(self._tools.guard)
+        await visitor.look_up(self._tools.records, life.line.fold, getattr(request, "vcid", 0))
         reply = await _ANSWERS[type(request)](life, visitor.check(request, life.line.fold))
         visitor.note_done(request, life.line.fold)
         return reply
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
         life, visitor = self.life_of(request.pchannel, request.term), Visitor(self._tools.guard)
+        await visitor.look_up(self._tools.records, life.line.fold, request.vcid)
         visitor.check(request, life.line.fold)
         written = await append_control(life, request)
         visitor.note_done(request, life.line.fold)

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.gate import members_only, own_name
 from woodpecker.streaming.guard import CALLER, Guard
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Request
 
 _OF_READERS = (requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
+_KNOWN_TOPICS = 100_000
+_NOT_LOOKED_UP = Refusal(
+    kind=Class.LATER,
+    message="the channel's record is needed to check a grant, and was not read yet",
+)
 
 
 class Visitor:
@@ -38,11 +47,38 @@ class Visitor:
             channel = fold.vchannels.get(vcid)
             if channel is None:
                 return None
+            if vcid not in self._guard.topics and self._guard.needs_topic(
+                channel.name, self.caller
+            ):
+                return _NOT_LOOKED_UP
             self._known[right, vcid] = self._judge(right, channel.name, vcid)
         return self._known[right, vcid]
 
+    async def look_up(self, records: StreamRecords, fold: Fold, vcid: int) -> None:
+        """Call this before ``problem`` and ``check``: the log does not say whether ``db:1`` is a partition of ``db``.
+
+        It reads the channel's record once, and only if a grant depends on it. While the store is unreachable the
+        caller is told to try again later.
+        """
+        channel, topics = fold.vchannels.get(vcid), self._guard.topics
+        if (
+            channel is None
+            or vcid in topics
+            or not self._guard.needs_topic(channel.name, self.caller)
+        ):
+            return
+        with suppress(WoodpeckerError):
+            record = (await records.load(VCHANNELS.key(channel.name))).record
+            if len(topics) >= _KNOWN_TOPICS:
+                topics.clear()
+            topics[vcid] = record.topic if record is not None and record.vcid == vcid else ""
+
+    def is_undecided(self, right: Right, fold: Fold, vcid: int) -> bool:
+        """Whether ``look_up`` has anything to do. Cheaper than calling it for each batch."""
+        return self.problem(right, fold, vcid) is _NOT_LOOKED_UP
+
     def _judge(self, right: Right, name: str, vcid: int) -> Refusal | None:
-        refusal = self._guard.refusal(right, name, self.caller)
+        refusal = self._guard.refusal(right, name, self.caller, self._guard.topics.get(vcid, ""))
         if refusal is not None:
             self._guard.note(right, name, caller=self.caller, refused=refusal.message)
         is_unseen = refusal is not None and refusal.kind is Class.NOT_FOUND

@@ -111,7 +111,9 @@ class LedPartitions:
         except InvalidRequest as error:
             raise Refused(Reason.BAD_NAME, str(error)) from error
         record = (await self._records.load(key)).record
-        if record is None or record.state is not records.Life.ACTIVE:
+        # A channel of its own may be named like a partition, and permissions were checked for the topic.
+        is_other = record is not None and index != 0 and record.topic != topic
+        if record is None or record.state is not records.Life.ACTIVE or is_other:
             raise Refused(Reason.GONE, f"there is no partition {index} of topic {topic!r}")
         return record
 
