@@ -200,6 +200,12 @@ _STREAMING = (
         bounds="on, off",
     ),
     Setting(
+        name="streaming.kafka_client_certificates",
+        text="with tls_ca: Kafka's clients need a certificate of it too, which may name their user",
+        default="off",
+        bounds="on, off",
+    ),
+    Setting(
         name="streaming.mode",
         text="mode of the logs of new pchannels (default: the store's)",
         bounds=", ".join(BOUNDS["mode"].choices),

@@ -6,13 +6,14 @@ import asyncio
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from woodpecker.cli import nodes, stream_nodes
+from woodpecker.cli.open_ports import open_ports
 from woodpecker.cli.output import bytes_text, print_json
 from woodpecker.cli.session import Session
 from woodpecker.cli.tables import table_lines
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.core.manifest import Segment
     from woodpecker.core.membership import NodeRecord as JournalRecord
+    from woodpecker.server.console.answers import Need
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.requests import ClusterState
 
@@ -113,9 +115,9 @@ def status(ctx: typer.Context) -> None:
         cluster = await look(session, client)
         segments = await open_segments(client, cluster)
         state = await _ask_leader(session, client, cluster)
-        open_at = await _open_at(session, cluster)
+        exposed = await open_ports(session, client, cluster.members)
         survives = await _promise(client, cluster, segments)
-        return _facts(client, cluster, segments, state, open_at, survives)
+        return _facts(client, cluster, segments, state, exposed, survives)
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -154,46 +156,21 @@ async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> Clu
         return None
 
 
-async def _open_at(session: Session, cluster: Cluster) -> str:
-    """Where other machines reach a member that lets in whoever comes; "": nowhere."""
-    from woodpecker.access import parse_address
-    from woodpecker.cli.stream_session import work_with_desk
-    from woodpecker.server.console.door import is_loopback
-    from woodpecker.streaming.requests import ListChannels
-
-    addresses: list[str] = [
-        member["address"]
-        for member in cluster.members
-        if member["answers"] and not is_loopback(parse_address(member["address"], "address")[0])
-    ]
-    if not addresses:
-        return ""
-    stranger = replace(session.access, secret=b"", secret_file=None, key="", key_file=None)
-    try:
-        async with asyncio.timeout(5):
-            await work_with_desk(
-                addresses, stranger, lambda desk: desk.ask(ListChannels(limit=1), "look around")
-            )
-    except (WoodpeckerError, TimeoutError):
-        return ""
-    return addresses[0]
-
-
 def _facts(
     client: Client,
     cluster: Cluster,
     segments: dict[str, Segment],
     state: ClusterState | None,
-    open_at: str,
+    exposed: Sequence[Need],
     survives: str,
 ) -> dict[str, Any]:
-    from woodpecker.server.console.attention import needs_of, open_to_all
+    from woodpecker.server.console.attention import needs_of
 
     kinds = {segment.kind for segment in segments.values()}
     journals = {record.node: record for record in cluster.journals}
     unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)
-    needs += [open_to_all(open_at)] if open_at else []
+    needs += exposed
     members = [
         {
             "name": member["node"],

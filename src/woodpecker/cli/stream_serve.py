@@ -28,7 +28,7 @@ STORE = ("store", "metadata", "buffer")
 COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
-    "streaming.direct_port",
+    "streaming.direct_port", "streaming.kafka_client_certificates",
 )  # fmt: skip
 
 Kafka = Annotated[

@@ -124,18 +124,19 @@ class ServerStart:
     user: str
     nonce: str
     bare: str
+    header: str = _HEADER
 
 
 def begin(text: str) -> ServerStart:
     """Read a client's first message. Raises: ScramError: it is none, or binds a channel."""
     if text[:1] not in ("n", "y") or len(text) > LONGEST_MESSAGE:
         raise ScramError("a SCRAM login with channel binding, which is not supported")
-    header, comma, bare = text.partition(",,")
-    if not comma or header not in ("n", "y"):  # another identity to act for is not supported
-        raise ScramError("a SCRAM login on behalf of another user, which is not supported")
+    flag, acting_as, bare = [*text.split(",", 2), "", ""][:3]
     found = _parts(bare, "n", "r")
+    if flag not in ("n", "y") or acting_as not in ("", f"a={found['n']}"):
+        raise ScramError("a SCRAM login on behalf of another user, which is not supported")
     user = found["n"].replace("=2C", ",").replace("=3D", "=")
-    return ServerStart(user=user, nonce=found["r"], bare=bare)
+    return ServerStart(user=user, nonce=found["r"], bare=bare, header=f"{flag},{acting_as},")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +151,7 @@ class Challenge:
         """The client's last message, by any of ``keys``. Raises: ScramError: it knows none of them."""
         found = _parts(final, "c", "r", "p")
         without, _, _ = final.rpartition(",p=")
-        if _decoded(found["c"]) not in (b"n,,", b"y,,"):
+        if _decoded(found["c"]) not in (b"n,,", b"y,,", self.start.header.encode()):
             raise ScramError("the SCRAM message changed its channel binding")
         # librdkafka before 2.6.1 repeats its own nonce before the server's
         if not found["r"].startswith(self.start.nonce) or not found["r"].endswith(self.nonce):

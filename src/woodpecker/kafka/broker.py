@@ -64,6 +64,7 @@ async def answer(tools: Tools, request: Request) -> object:
         tools.session.caller is None
         and type(request.body) not in _BEFORE
         and not tools.guard.is_open
+        and not login.by_certificate(tools)
     ):
         login.note(tools, "connect to Kafka's port", "", refused="a request came before a login")
         raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from woodpecker.kafka.ports import Outcome
 from woodpecker.kafka.session import Session
+from woodpecker.kafka.wire.bare import BARE, is_token, read_token, write_token
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.runtime.runtime import Runtime
@@ -110,6 +111,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         peer = transport.get_extra_info("peername")
         self.session.host = str(peer[0]) if peer else ""
         self.session.is_private = transport.get_extra_info("ssl_object") is not None
+        subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
+        self.session.certified = tuple(
+            value for part in subject for key, value in part if key == "commonName"
+        )
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             with suppress(OSError):  # the client has gone already
                 sock = transport.get_extra_info("socket")
@@ -159,7 +164,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return int(size) + SIZE.size
 
     def _take(self, frame: memoryview) -> None:
-        request = read_request(frame)
+        if self.session.is_bare and is_token(frame):
+            request = read_token(frame, self.session.client)
+        else:
+            request = read_request(frame)
         self._requests.append((request, len(frame)))
         self._held += len(frame)
         self._more.set()
@@ -232,7 +240,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _fill(self, slot: _Slot, request: Request, body: object) -> None:
         if isinstance(body, Last):
             body, self._is_last = body.answer, True
-        slot.parts = [] if isinstance(body, Silence) else write_response(request, body)
+        if request.version == BARE:
+            slot.parts = write_token(body)
+        else:
+            slot.parts = [] if isinstance(body, Silence) else write_response(request, body)
         if self._is_flushing:
             return
         if len(self._slots) == 1 and not self._requests:  # no other answer could go with it

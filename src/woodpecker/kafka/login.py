@@ -7,6 +7,7 @@ over TLS. Where a right is missing, a client hears Kafka's own errors; of what i
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -39,6 +40,7 @@ async def begin(tools: Tools, request: SaslHandshakeRequest) -> SaslHandshakeRes
     offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
     session.mechanism = request.mechanism if request.mechanism in offered else ""
     session.scram = None
+    session.is_bare = bool(session.mechanism) and session.version == 0
     error = Error.NONE if session.mechanism else Error.UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(error_code=error, mechanisms=offered)
 
@@ -58,7 +60,16 @@ async def authenticate(
         note(tools, "log in to Kafka's port", "", refused=str(error))
         code = Error.SASL_AUTHENTICATION_FAILED
         return Last(SaslAuthenticateResponse(error_code=code, error_message=str(error)))
+    if tools.session.scram is None:  # the login is complete
+        tools.session.is_bare = False
     return SaslAuthenticateResponse(auth_bytes=text.encode())
+
+
+def by_certificate(tools: Tools) -> bool:
+    """Log the client in as the user whom its certificate names. Returns: whether there is such a user."""
+    with suppress(refusals.Refused):
+        tools.session.caller = tools.guard.admit("", "", names=tools.session.certified)
+    return tools.session.caller is not None
 
 
 def _answer(tools: Tools, text: str) -> str:

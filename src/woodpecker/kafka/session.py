@@ -20,6 +20,8 @@ class Session:
         caller: who logged in; None: nobody yet, and nobody need to while the service has no users.
         is_private: nobody can listen.
         mechanism, scram: of a login on its way.
+        is_bare: the messages of that login come without a header, as after version 0 of SaslHandshake.
+        certified: the common names in the client's certificate, if it was asked for one.
         producers: what the log remembers of this connection.
         early: by topic, partition and producer, epoch and sequence of the first batch that came before the
             partition was served here, and until when later ones wait for it.
@@ -33,5 +35,7 @@ class Session:
     is_private: bool = False
     mechanism: str = ""
     scram: ScramLogin | None = None
+    is_bare: bool = False
+    certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

@@ -15,6 +15,10 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import SystemRuntime
 
 LOOK_S = 3.0
+NEEDS_CERTIFICATE = (
+    "it asks for a certificate of the client: give tls_cert and tls_key. For channels, a user's key or the "
+    "secret is enough only if the members run with --client-certificates off"
+)
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -132,7 +136,7 @@ async def why_refused(host: str, port: int, access: Access) -> str:
             with suppress(OSError, TimeoutError):
                 await writer.wait_closed()
     if access.tls_cert is None:
-        return "it asks for a certificate of the client: give tls_cert and tls_key, also beside the key of a user"
+        return NEEDS_CERTIFICATE
     return (
         f"it does not take the certificate in {access.tls_cert}: has another authority signed it?"
     )

@@ -33,6 +33,11 @@ if TYPE_CHECKING:
 
 OFF = "off"
 DEFAULT = Listener(host="127.0.0.1", port=9092)
+NO_CERTIFICATES = (
+    "Kafka's clients at %s need neither a certificate nor a login, although other clients need a "
+    "certificate: whoever reaches that address may read and delete everything. Start with "
+    "--kafka-client-certificates on, or add users with `woodpecker user add`"
+)
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -44,6 +49,7 @@ class KafkaSettings:
     listeners: tuple[Listener, ...] | None
     access: Access
     auto_create: bool = True
+    asks_certificates: bool = False
     usual: Listener = DEFAULT
 
 
@@ -55,12 +61,20 @@ def make_kafka_settings(
     ``is_alone``: the process is the whole service, and serves them unless told otherwise.
     """
     text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
+    asks_certificates = "kafka_client_certificates" in values and is_on(
+        values, "kafka_client_certificates"
+    )
+    if asks_certificates and access.tls_ca is None:
+        raise InvalidRequest(
+            "kafka_client_certificates is on: give --tls-ca, the authority that signs those certificates"
+        )
     if text == OFF or (text is None and not (is_alone and "kafka" in values)):
         return None
     return KafkaSettings(
         listeners=None if text is None else tuple(map(parse_listener, text.split(","))),
         access=access,
         auto_create=auto_create,
+        asks_certificates=asks_certificates,
     )
 
 
@@ -88,7 +102,8 @@ class KafkaRole:
         settings, parts, runtime = self._settings, process.parts, process.runtime
         if not self._may_serve():
             return
-        server = KafkaServer(runtime, tls=lasting_context(settings.access, _tls))
+        make_context = server_context if settings.asks_certificates else _without_certificates
+        server = KafkaServer(runtime, tls=lasting_context(settings.access, make_context))
         parts.push_async_callback(server.close)
         try:
             self.listeners = await server.listen(settings.listeners or (settings.usual,))
@@ -131,6 +146,9 @@ class KafkaRole:
             )
         )
         _log.info("Kafka's clients are served at %s", self.address)
+        others_ask = settings.access.tls_ca is not None and settings.access.asks_certificates
+        if others_ask and not settings.asks_certificates and member.guard.is_open:
+            _log.warning(NO_CERTIFICATES, self.address)
 
     def _may_serve(self) -> bool:
         """By default only where it harms nobody. Raises: InvalidRequest."""
@@ -176,8 +194,8 @@ class KafkaRole:
         return _Collector(status.get("kafka", {}).get("connections"))
 
 
-def _tls(access: Access) -> ssl.SSLContext | None:
-    """As for the other ports, but clients show a certificate only if they have one: they log in."""
+def _without_certificates(access: Access) -> ssl.SSLContext | None:
+    """As for the other ports, but clients are not asked for a certificate: they log in."""
     context = server_context(access)
     if context is not None:
         context.verify_mode = ssl.CERT_NONE

@@ -43,6 +43,7 @@ ELSEWHERE = {
     "tls_cert": "with tls_key",
     "tls_key": "with tls_cert",
     "key_file": "of clients that are users",
+    "streaming.kafka_client_certificates": "with tls_ca",
     "streaming.address": "of commands that ask a service",
     "streaming.advertise": "refused",
     "streaming.node": "of members of a cluster",

@@ -20,7 +20,13 @@ def log():
 
 
 @pytest.fixture
-async def address(log):
+def rules():
+    """Who may do what: by default everybody may do everything."""
+    return Rules()
+
+
+@pytest.fixture
+async def address(log, rules):
     """Of a Kafka server on a log in memory."""
     runtime = SystemRuntime()
     server = KafkaServer(runtime)
@@ -37,7 +43,7 @@ async def address(log):
             groups=log,
             coordinator=coordinator,
             brokers=log,
-            guard=Guard(Keyring(runtime=runtime), runtime, Rules()),
+            guard=Guard(Keyring(runtime=runtime), runtime, rules),
         )
     )
     yield f"{bound.host}:{bound.port}"
