@@ -31,6 +31,7 @@ GRANTS = {
     "auditor": [("operate", "*"), ("read", "*")],
     "shop": [("read", "shop")],
     "db": [("read", "db"), ("read", "solo:0")],
+    "team:ann": [],
     "both": [("read", "shop"), ("read", "pay.*")],
 }
 

@@ -535,3 +535,7 @@ async def test_a_grant_covers_partitions_and_no_channel_that_is_named_like_one(s
     assert await kafka(fetch_request("db", 1))(service, "db")
     assert not await kafka(fetch_request("db", 5432))(service, "db")
     assert not await kafka(fetch_request("db:5432", 0))(service, "db")
+
+
+async def test_a_user_with_a_colon_in_the_name_logs_in_to_the_console(service):
+    assert await http("/groups")(service, "team:ann")

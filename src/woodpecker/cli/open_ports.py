@@ -30,7 +30,8 @@ async def open_ports(
     needs = []
     if address := await _open_at(session.access, list(answering.values())):
         needs.append(open_to_all(address))
-    if address := await _kafka_without_certificates(session.access, client, answering):
+    access = session.access
+    if access.has_tls and (address := await _kafka_without_certificates(access, client, answering)):
         text = (
             f"Kafka's clients at {address} need neither a certificate nor a login, unlike other clients, "
             "and may read and delete everything."
@@ -74,7 +75,7 @@ async def _kafka_without_certificates(
     from woodpecker.streaming.metadata.store import StreamRecords
 
     # Where a login is needed anyway, trying without one would only add refusals to the audit trail.
-    if not access.has_tls or access.secret or not (await access_of(client).load()).is_open:
+    if access.secret or not (await access_of(client).load()).is_open:
         return ""
     env = client.environment
     known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record

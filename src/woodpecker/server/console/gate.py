@@ -169,8 +169,10 @@ class Reception:
 
     async def _admit(self, gate: Gate, shown: str) -> Visitor:
         try:
-            user, _, key = b64decode(shown, validate=True).decode().partition(":")
-            return gate.admit(user, key)
+            text = b64decode(shown, validate=True).decode()
+            # A user's name and a secret may contain colons; a key never does.
+            user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
+            return gate.admit(user, key) if ":" in text else gate.admit(text, "")
         except ValueError:
             raise TurnedAway(LOGIN, "the header authorization cannot be read") from None
         except Refused as error:
