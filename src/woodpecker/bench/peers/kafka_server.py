@@ -6,6 +6,7 @@ Needs ``java`` (17 or newer), and ``mvn`` the first time: it fetches the jars in
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import tempfile
 from collections.abc import AsyncIterator, Sequence
@@ -77,7 +78,12 @@ async def kafka_jars(
         os.makedirs(cache, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
             await _done([maven, *_fetch(Path(scratch), version, artifacts)], FETCH_TIMEOUT_S)
-            os.rename(Path(scratch, "jars"), jars)
+            try:
+                os.rename(Path(scratch, "jars"), jars)
+            except OSError as error:
+                # Another process may have fetched the same jars meanwhile.
+                if error.errno != errno.ENOTEMPTY:
+                    raise
     return jars
 
 
