@@ -89,7 +89,9 @@ class Shell:
 
 def free_ports(count: int) -> int:
     """The first of ``count`` free ports in a row, below those from which the system picks by itself."""
-    for port in range(23_000, 32_000, 7):
+    # Each worker searches elsewhere, because a port stays free until its server has started.
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    for port in range(10_000 + worker % 20 * 100, 12_000, 7):
         probes = [socket.socket() for _ in range(count)]
         try:
             for number, probe in enumerate(probes):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import threading
 from base64 import b64encode
 from pathlib import Path
 
@@ -165,12 +166,13 @@ async def test_pages_of_strangers_are_refused(service):
     assert (await ask(service, "/status", headers={"Host": "node.example"}))[0] == 200  # as ever
 
 
-def _events(service, path, count):
+def _events(service, path, count, on_open=lambda: None):
     """The first events of a stream, and the connection that is then closed."""
     connection = http.client.HTTPConnection(service.http, timeout=20)
     connection.request("GET", f"/api/v1{path}")
     reply = connection.getresponse()
     assert reply.headers["Content-Type"] == "text/event-stream"
+    on_open()
     found = []
     try:
         while len(found) < count:
@@ -205,10 +207,11 @@ async def test_the_live_tail_is_bounded_and_counts_what_it_leaves_out(service):
 async def test_the_live_tail_of_a_deleted_channel_ends_with_the_reason(service):
     async with connect([service.address]) as client:
         await client.create_channel("short")
+        opened = threading.Event()
         events = asyncio.ensure_future(
-            asyncio.to_thread(_events, service, "/channels/short/tail", 1)
+            asyncio.to_thread(_events, service, "/channels/short/tail", 1, opened.set)
         )
-        await asyncio.sleep(0.5)
+        assert await asyncio.to_thread(opened.wait, 60)
         await client.delete_channel("short")
     ((name, found),) = await events
     assert (name, found["code"]) == ("end", "not_found")

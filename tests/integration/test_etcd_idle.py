@@ -54,8 +54,9 @@ async def test_a_streaming_node_is_announced_once_all_members_understand_it(stor
         records, RUNTIME, "n1", settings=SETTINGS, on_change=ignore, on_lost=pytest.fail
     )
     await session.register(address="h:1", features_max=2)
-    await asyncio.sleep(1)
-    assert (await records.load(NODES.key("n1"))).record.beat > 1
+    async with asyncio.timeout(20):
+        while (await records.load(NODES.key("n1"))).record.beat <= 1:
+            await asyncio.sleep(0.05)
     assert await records.all_announced(NODES) == {}
     await raise_level(records)
     async with asyncio.timeout(20):

@@ -157,11 +157,11 @@ async def test_quotas_bound_one_prefix_alone(tmp_path: Path, service: Serving) -
         async with other.producer() as producer:
             await producer.send(bytes(20_000))
             await producer.send(b"x")
-        reading = asyncio.ensure_future(read_on(mine))
-        await asyncio.sleep(1)
+        first = mine.consume()
+        await anext(first)
         with pytest.raises(wp.Overloaded, match=r"quota of 'a\.\*' is 1 consumers"):
             await read_on(await client.open_channel("a.y"))
-        reading.cancel()
+        await first.aclose()
         assert len(await payloads(other)) == 2
 
 
