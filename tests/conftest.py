@@ -1,26 +1,39 @@
-"""Rules for the whole suite: the slow tier, and no silent skips.
+"""Rules and fixtures for the whole suite. ``tiers.py`` decides which tests a run includes.
 
-A skip is allowed at home and printed with its reason, which must say how to enable the test; a test whose
-server is not installed is skipped by itself. Under
-``WOODPECKER_NO_SKIPS=1`` (CI) every skip is a failure.
+A skipped test is printed with its reason, which must say how to enable it. A test whose server is
+not installed is skipped automatically. With ``WOODPECKER_NO_SKIPS=1``, as in CI, every skip fails.
 """
 
 from __future__ import annotations
 
+import asyncio
+import functools
+import gc
 import os
 import signal
 import sys
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
+import hypothesis
 import pytest
+import typer
 
 from woodpecker.programs import ProgramMissing
+from woodpecker.testing.servers.seaweed import SeaweedServer
 
-pytest_plugins = ["woodpecker.testing.pytest_plugin"]  # as users say it
+pytest_plugins = ["tests.tiers", "woodpecker.testing.pytest_plugin"]
 
 NO_SKIPS = os.environ.get("WOODPECKER_NO_SKIPS") == "1"
-SLOW_LEFT_OUT = pytest.StashKey[int]()
+
+# By default Hypothesis fails a test whose examples are slow, and on a busy machine any can be.
+hypothesis.settings.register_profile(
+    "untimed",
+    parent=hypothesis.settings.default,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
+hypothesis.settings.load_profile("untimed")
 
 
 def pytest_configure() -> None:
@@ -28,18 +41,27 @@ def pytest_configure() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--slow", action="store_true", help="run the slow tier as well")
+def pytest_collection_finish() -> None:
+    """Keeps the collected tests out of garbage collections, which would take seconds each."""
+    gc.collect()
+    gc.freeze()
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if config.getoption("--slow"):
-        return
-    slow = [item for item in items if item.get_closest_marker("slow")]
-    if slow:
-        items[:] = [item for item in items if not item.get_closest_marker("slow")]
-        config.hook.pytest_deselected(items=slow)
-    config.stash[SLOW_LEFT_OUT] = len(slow)
+@pytest.fixture(scope="session", autouse=True)
+def command_tree() -> Iterator[None]:
+    """Builds the tree of commands once. Typer's runner builds it for each call, in about 50 ms."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("typer.testing._get_command", functools.cache(typer.main.get_command))
+        yield
+
+
+@pytest.fixture(scope="session")
+def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedServer]:
+    """One S3 server for all tests of a worker. Each test keeps to a prefix of its own."""
+    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
+    asyncio.run(server.start())
+    yield server
+    asyncio.run(server.stop())
 
 
 def _fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
@@ -79,26 +101,13 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
         sys.stdout.write("\n  ".join([named, *ending]) + "\n")
 
 
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Under xdist only workers know what they left out: hand the count to the controller."""
-    output = getattr(session.config, "workeroutput", None)
-    if output is not None:
-        output["slow_left_out"] = session.config.stash.get(SLOW_LEFT_OUT, 0)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_testnodedown(node: object) -> None:
-    config: pytest.Config = node.config  # type: ignore[attr-defined]
-    count = getattr(node, "workeroutput", {}).get("slow_left_out", 0)
-    config.stash[SLOW_LEFT_OUT] = max(count, config.stash.get(SLOW_LEFT_OUT, 0))
-
-
-def pytest_terminal_summary(
-    terminalreporter: pytest.TerminalReporter, config: pytest.Config
-) -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    for report in terminalreporter.stats.get("passed", []):
+        for name, text in report.user_properties:
+            if name == "notice":
+                terminalreporter.line(f"{report.location[0]}: {text}")
     skipped = terminalreporter.stats.get("skipped", [])
-    slow = config.stash.get(SLOW_LEFT_OUT, 0)
-    if not skipped and not slow:
+    if not skipped:
         return
     terminalreporter.section("not run, and how to run it")
     reasons = Counter(
@@ -107,5 +116,3 @@ def pytest_terminal_summary(
     )
     for reason, count in sorted(reasons.items()):
         terminalreporter.line(f"{count:4}  {reason.removeprefix('Skipped: ')}")
-    if slow:
-        terminalreporter.line(f"{slow:4}  slow tests: make test-slow")

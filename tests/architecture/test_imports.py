@@ -82,6 +82,7 @@ def _adapter_of(name: str) -> str | None:
     return None
 
 
+@pytest.mark.integration
 def test_contracts_of_import_linter_hold(tmp_path: Path) -> None:
     linter = Path(sys.executable).with_name("lint-imports")
     done = subprocess.run(
@@ -149,6 +150,7 @@ print(",".join(sorted(loaded)), "|", ",".join(ours))
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("package", "some"),
     [("woodpecker.core", "manifest"), ("woodpecker.streaming.core", "values")],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from pathlib import Path
 from typing import ClassVar
@@ -21,17 +20,8 @@ from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.conformance.metadata_store import MetadataStoreSuite
 from woodpecker.testing.servers.etcd import EtcdCluster
-from woodpecker.testing.servers.seaweed import SeaweedServer
 
 RUNTIME = SystemRuntime()
-
-
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
 
 
 class TestMemory(MetadataStoreSuite):
@@ -56,6 +46,7 @@ class TestObjects(MetadataStoreSuite):
         return lambda: ObjectMetadata(MemoryObjectStore(bucket, RUNTIME), RUNTIME)
 
 
+@pytest.mark.integration
 class TestObjectsInDirectory(MetadataStoreSuite):
     removes: ClassVar[bool] = False
     lease_ttl_ms: ClassVar[int] = 1500  # a renewal syncs, or is a request
@@ -65,6 +56,7 @@ class TestObjectsInDirectory(MetadataStoreSuite):
         return lambda: ObjectMetadata(LocalObjectStore(tmp_path / "objects", RUNTIME), RUNTIME)
 
 
+@pytest.mark.integration
 class TestObjectsOnS3(MetadataStoreSuite):
     removes: ClassVar[bool] = False
     lease_ttl_ms: ClassVar[int] = 1500  # a renewal syncs, or is a request
@@ -81,6 +73,7 @@ class TestObjectsOnS3(MetadataStoreSuite):
         )
 
 
+@pytest.mark.integration
 class _Etcd(MetadataStoreSuite):
     lease_ttl_ms: ClassVar[int] = 1000
     prefixes = itertools.count()

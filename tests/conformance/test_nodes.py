@@ -202,6 +202,7 @@ class TestObjectsInDirectory(NodesSuite):
         return lambda: ObjectMetadata(LocalObjectStore(tmp_path / "objects", RUNTIME), RUNTIME)
 
 
+@pytest.mark.integration
 class TestEtcd(NodesSuite):
     prefixes = itertools.count()
 

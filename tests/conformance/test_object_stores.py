@@ -19,17 +19,8 @@ from woodpecker.testing.conformance.object_store import CreatingStoreSuite, Obje
 from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
 from woodpecker.testing.servers.forbidding import ForbiddingProxy
 from woodpecker.testing.servers.gcs import GcsServer
-from woodpecker.testing.servers.seaweed import SeaweedServer
 
 RUNTIME = SystemRuntime()
-
-
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +48,7 @@ class TestLocal(ObjectStoreSuite):
         return lambda: LocalObjectStore(tmp_path / "new" / "objects", RUNTIME)
 
 
+@pytest.mark.integration
 class TestS3(ObjectStoreSuite):
     has_folders: ClassVar[bool] = True  # SeaweedFS keeps objects as files
     prefixes = itertools.count()
@@ -68,6 +60,7 @@ class TestS3(ObjectStoreSuite):
         return lambda: CloudObjectStore(parse_store_url(url, **keys), RUNTIME)
 
 
+@pytest.mark.integration
 class TestAzure(ObjectStoreSuite):
     prefixes = itertools.count()
 
@@ -78,6 +71,7 @@ class TestAzure(ObjectStoreSuite):
         return lambda: CloudObjectStore(parse_store_url(url, **keys), RUNTIME)
 
 
+@pytest.mark.integration
 class TestGcs(ObjectStoreSuite):
     @pytest_asyncio.fixture
     async def gcs(self, tmp_path):
@@ -91,6 +85,7 @@ class TestGcs(ObjectStoreSuite):
         return lambda: CloudObjectStore(parse_store_url(gcs.url("conformance")), RUNTIME)
 
 
+@pytest.mark.integration
 class ForbiddingSuite(CreatingStoreSuite):
     """Services with a header of their own in place of conditions."""
 

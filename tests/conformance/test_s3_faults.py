@@ -25,20 +25,14 @@ from woodpecker.testing.servers.fault_proxy import Fault, FaultProxy, FaultRule
 from woodpecker.testing.servers.rclone import RcloneServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
+pytestmark = pytest.mark.integration
+
 RUNTIME = SystemRuntime()
 KEY = "logs/a/0/0"
 KEYS = {"access_key_id": "admin", "secret_access_key": "secretsecret"}
 MIB = 1024 * 1024
 
 prefixes = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
 
 
 @pytest.fixture

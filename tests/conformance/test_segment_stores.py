@@ -4,7 +4,6 @@ server, LogStore nodes.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import random
 
@@ -25,18 +24,9 @@ from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.conformance.segment_store import SegmentStoreSuite
-from woodpecker.testing.servers.seaweed import SeaweedServer
 from woodpecker.testing.sim_disk import SimDisk
 
 RUNTIME = SystemRuntime()
-
-
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
 
 
 class TestFile(SegmentStoreSuite):
@@ -58,6 +48,7 @@ class TestObjectInDirectory(SegmentStoreSuite):
         return lambda: ObjectSegments(LocalObjectStore(tmp_path / "objects", RUNTIME), RUNTIME)
 
 
+@pytest.mark.integration
 class TestObjectOnS3(SegmentStoreSuite):
     prefixes = itertools.count()
 

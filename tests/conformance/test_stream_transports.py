@@ -79,6 +79,7 @@ class TestGrpc(StreamTransportSuite):
         return GrpcPlace()
 
 
+@pytest.mark.deep
 class TestGrpcWithTlsAndToken(StreamTransportSuite):
     @pytest.fixture
     def place(self, files):
@@ -111,6 +112,7 @@ class TestDirect(Directly, TestGrpc):
     pass
 
 
+@pytest.mark.slow
 class TestDirectWithTlsAndToken(Directly, TestGrpcWithTlsAndToken):
     pass
 

@@ -95,6 +95,7 @@ def tls_place(files):
     return TcpPlace(access)
 
 
+@pytest.mark.deep
 class TestTls(TransportSuite):
     @pytest.fixture
     def place(self, files):

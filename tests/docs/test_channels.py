@@ -13,6 +13,8 @@ from tests.docs.conftest import Shell
 import woodpecker as wp
 from woodpecker.streaming import Standalone
 
+pytestmark = pytest.mark.integration
+
 PAGE = "docs/channels.md"
 FIRST, *SNIPPETS, IN_THREADS = pages.blocks(PAGE, "python")
 

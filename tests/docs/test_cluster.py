@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import os
 
+import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
+
+pytestmark = pytest.mark.integration
 
 *MEMBERS, USE, QUORUM, LOGS = blocks("docs/cluster.md", "sh")
 

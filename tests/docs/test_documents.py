@@ -52,6 +52,7 @@ def test_the_files_that_the_architecture_names_are_there() -> None:
     assert [name for name in named if not any(sources.rglob(name))] == []
 
 
+@pytest.mark.integration
 def test_the_readmes_first_commands_are_targets_that_ci_runs() -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     language, first = FENCE.findall(readme)[0]
@@ -65,6 +66,7 @@ def test_the_readmes_first_commands_are_targets_that_ci_runs() -> None:
         )
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", [".ci/run"])
 def test_scripts_are_valid_bash_and_executable(name: str) -> None:
     assert (ROOT / name).stat().st_mode & 0o111

@@ -8,6 +8,8 @@ import pytest
 from tests.docs import pages
 from tests.docs.conftest import Shell
 
+pytestmark = pytest.mark.integration
+
 PAGE = "docs/from-kafka.md"
 
 

@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 from tests.docs import pages
 
+pytestmark = pytest.mark.integration
+
 PAGE = "docs/logs.md"
 
 

@@ -7,7 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from tests.docs.pages import ROOT
+
+pytestmark = pytest.mark.integration
 
 
 def _make(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:

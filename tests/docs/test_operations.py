@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
+
+pytestmark = pytest.mark.integration
 
 (RESCUE,) = blocks("docs/operations.md", "sh")
 

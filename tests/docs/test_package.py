@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from tests.docs.pages import ROOT
 
+pytestmark = pytest.mark.integration
+
 
 def test_a_wheel_holds_the_manual(tmp_path: Path) -> None:
     pytest.importorskip("pip", reason="builds a wheel: python -m ensurepip")

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import sys
 
+import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
+
+pytestmark = pytest.mark.integration
 
 PROGRAM, *_ = blocks("README.md", "python")
 COMMANDS, START, USE = blocks("README.md", "sh")

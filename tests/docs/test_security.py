@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 
+import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
+
+pytestmark = pytest.mark.integration
 
 CERTIFICATES, SETTINGS, START, ADD_USER, AS_USER = blocks("docs/security.md", "sh")
 

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from tests.docs import pages
 
+pytestmark = pytest.mark.integration
+
 ROOT = pages.ROOT
 PROGRAMS = sorted([*(ROOT / "examples").glob("*.py"), *(ROOT / "demo").glob("*.py")])
 # What a page says that its blocks have, but for what earlier blocks made.

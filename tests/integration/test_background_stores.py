@@ -7,7 +7,6 @@ import random
 import shutil
 import signal
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -29,14 +28,6 @@ ROOT = Path(__file__).parents[2]
 @pytest.fixture(autouse=True)
 def local_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("woodpecker.app.is_local", lambda _path: True)
-
-
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedServer]:
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
 
 
 def bucket_url(server: SeaweedServer) -> str:

@@ -15,14 +15,6 @@ from woodpecker.testing.servers.seaweed import SeaweedServer
 PROBES = 5  # PUTs of both probes together: two creates, a create and two replaces
 
 
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
-
-
 @pytest.fixture
 async def proxy(seaweed):
     proxy = FaultProxy(seaweed.endpoint)

@@ -15,14 +15,6 @@ from woodpecker.testing.servers.seaweed import SeaweedServer
 DATA = b"".join(b"%d\n" % number for number in range(10_000)) + b"last"
 
 
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
-
-
 @pytest.fixture(autouse=True)
 def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seaweed: SeaweedServer) -> None:
     monkeypatch.chdir(tmp_path)

@@ -19,14 +19,6 @@ from woodpecker.testing.servers.gcs import GcsServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 
-@pytest.fixture(scope="module")
-def seaweed(tmp_path_factory):
-    server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
-    asyncio.run(server.start())
-    yield server
-    asyncio.run(server.stop())
-
-
 def s3(server: SeaweedServer, prefix: str) -> str:
     keys = f"access_key_id={server.ACCESS_KEY}&secret_access_key={server.SECRET_KEY}"
     return f"{server.url(prefix=prefix)}&{keys}"
@@ -60,7 +52,7 @@ async def test_bucket(seaweed):
 async def test_bucket_with_a_buffer_directory(seaweed, tmp_path, monkeypatch):
     """Open segments in a local directory, history in the bucket."""
     monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
-    url = s3(seaweed, "buffered")
+    url = s3(seaweed, "with-buffer")
     await live(partial(wp.connect, url, buffer=f"file://{tmp_path}/buffer"), "file")
     assert not list((tmp_path / "buffer").rglob("*.seg"))
 

@@ -17,7 +17,7 @@ from woodpecker.testing.internal.faults.node_loss import node_loss
 from woodpecker.testing.internal.faults.paused import paused
 from woodpecker.testing.servers.network import why_not
 
-pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 async def test_kills_of_nodes_and_writers(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
 """Short runs with real faults: each must hold every invariant, and must have done what it says.
 
-``make test`` runs the smoke only; ``make kill-short`` all of them; ``make kill`` the long ones.
+``make kill-short`` runs these, and ``make kill`` the long ones.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from woodpecker.testing.internal.faults.paused import paused
 
 AGAIN = "make kill-short"
 STORES = ("file", "directory", "object")
-kill_short = pytest.mark.kill_short
 
 
 def assert_good(report: Report) -> None:
@@ -33,7 +32,6 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
     assert report.counts["note segment_recovered"] > 0
 
 
-@kill_short
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("kind", STORES)
 async def test_kills(tmp_path: Path, kind: str) -> None:
@@ -48,7 +46,6 @@ async def test_kills(tmp_path: Path, kind: str) -> None:
         assert counts[what] > 0, what
 
 
-@kill_short
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("kind", "least"), [("file", 20), ("object", 5)]
@@ -59,7 +56,6 @@ async def test_fight(tmp_path: Path, kind: str, least: int) -> None:
     assert report.counts["take-overs"] > least
 
 
-@kill_short
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("kind", STORES)
 async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
@@ -68,7 +64,6 @@ async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
     assert report.counts["take-overs"] >= 7
 
 
-@kill_short
 @pytest.mark.timeout(300)
 async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="", times=11, seed=4, command=AGAIN)
@@ -77,7 +72,6 @@ async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     assert report.counts["injected: COMMIT_CUT"] > 0
 
 
-@kill_short
 @pytest.mark.timeout(300)
 async def test_outages_of_etcd(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="etcd", times=4, seed=4, command=AGAIN)
@@ -85,7 +79,6 @@ async def test_outages_of_etcd(tmp_path: Path) -> None:
     assert report.counts["outage: etcd killed"] == 2
 
 
-@kill_short
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("kind", ["file", "object"])
 async def test_clean_exits(tmp_path: Path, kind: str) -> None:

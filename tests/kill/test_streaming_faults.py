@@ -9,7 +9,7 @@ from tests.kill.test_faults import AGAIN, assert_good
 
 from woodpecker.testing.internal.faults.streaming import STRIKES, streaming
 
-pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 async def test_everything_is_lost_once(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from tests.kill.tenants import Ports, Tenant
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
-pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 PHASE_S = 6.0
 RATE = "1MB/s"

@@ -14,7 +14,7 @@ import woodpecker as wp
 from woodpecker.app_streaming import connect
 from woodpecker.testing.servers.member import ClusterMember
 
-pytestmark = [pytest.mark.kill_short, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture

@@ -52,6 +52,7 @@ class TestObject:
     async def test_blocks_and_end_marks_of_closed_segments(self):
         await self._flip_all(World(), seal=False)
 
+    @pytest.mark.deep
     async def test_sealed_objects_and_pages(self, monkeypatch):
         monkeypatch.setattr("woodpecker.core.retention.INLINE_SEALED_MAX", 1)
         monkeypatch.setattr("woodpecker.core.retention.PAGE_SEGMENTS", 1)
@@ -115,6 +116,7 @@ async def file_log(store: Path) -> AsyncIterator[wp.Log]:
 class TestFile:
     """Kind file: blocks whole, and every so many bytes of what pads them to whole sectors."""
 
+    @pytest.mark.deep
     @pytest.mark.parametrize("state", ["closed", "open"])
     async def test_blocks_and_padding(self, tmp_path, monkeypatch, state):
         monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)

@@ -11,6 +11,7 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
+from tests.tiers import seeds
 from tests.unit.logstore.node_kit import Writer, open_node, send, verdict
 
 from woodpecker.codec.messages import Append, Appended, Fence, RefusedReply, Voted
@@ -21,7 +22,7 @@ from woodpecker.logstore.node import Node
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, run
 
-SEEDS = [*range(20), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 400))]
+SEEDS = [*seeds(20), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 400))]
 REFUSALS = (Verdict.FENCED, Verdict.GONE, Verdict.GAP)  # GAP: behind one that found no room
 LOGS = ("aa" * 16, "bb" * 16, "cc" * 16)
 

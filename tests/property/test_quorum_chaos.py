@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.property.test_writer_chaos import Story
+from tests.tiers import seeds
 from tests.unit.client.writing_kit import Site, World
 from tests.unit.segments.quorum_kit import FakeCluster, FakeNode
 
@@ -166,7 +167,7 @@ async def play(world: QuorumWorld, rng: random.Random) -> Story:
     return story
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(len(SEEDS)))
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)
@@ -181,6 +182,7 @@ async def test_what_was_told_is_what_the_log_holds(seed: int):
         await story.check()
 
 
+@pytest.mark.deep
 def test_the_seeds_reach_every_outcome():
     """Together the runs tell every sort of answer and meet every trouble; else they check less than they say."""
     told: Counter[str] = Counter()

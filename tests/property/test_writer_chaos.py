@@ -12,6 +12,7 @@ import random
 from collections import Counter
 
 import pytest
+from tests.tiers import seeds
 from tests.unit.client.writing_kit import World, a_world, idle
 
 from woodpecker.client.writer import LogWriter
@@ -19,7 +20,7 @@ from woodpecker.errors import Conflict, Fenced, NotWritten, OutcomeUnknown, Wood
 from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
-SEEDS = [*range(60), 2060]  # a seed that found something stays
+SEEDS = [*seeds(60), 2060]  # a seed that found something stays
 PATIENCE_S = 3_000
 
 
@@ -195,6 +196,7 @@ async def test_what_was_told_is_what_the_log_holds(seed: int):
         await story.check()
 
 
+@pytest.mark.deep
 def test_the_seeds_reach_every_outcome():
     """Together the runs above tell every sort of answer; else they check less than they say."""
     told: Counter[str] = Counter()
@@ -223,7 +225,7 @@ def test_the_seeds_reach_every_outcome():
     assert min(injected[kind] for kind in Fault if kind is not Fault.HELD) > 10, injected
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(30))
 @on_virtual_time
 async def test_producer_batches_are_there_once_in_order_however_often_they_are_sent(seed: int):
     """A producer that retries until it has an answer, over writers that come and go."""

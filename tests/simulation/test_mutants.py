@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 import pytest
+from tests.simulation.mutant_kit import find_mutant
 
 from woodpecker.testing.internal.model.manifest.cases import MUTANTS as OF_MANIFESTS
 from woodpecker.testing.internal.model.object.cases import MUTANTS as OF_OBJECTS
 from woodpecker.testing.internal.model.quorum.cases import MUTANTS as OF_QUORUMS
-from woodpecker.testing.sim.mutants import all_mutants, planted
-from woodpecker.testing.sim.run import run_seed
+from woodpecker.testing.sim.mutants import all_mutants
 
 FOUND_BY_SEED = {
     "ack_out_of_order": 230,
@@ -60,15 +60,12 @@ BY_MODEL_ONLY = {  # what must come together is too rare; the model's name of it
     "old_disk_votes": "a copy that lost a record votes as usual",
     "forgotten_blocks_count": "what a lost disk had acknowledged counts",
 }
-SEEDS = 100  # tried from there on: where the code has moved, another one finds it
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", FOUND_BY_SEED)
-def test_a_planted_bug_is_found(name: str) -> None:
-    first, kind = FOUND_BY_SEED[name], all_mutants()[name].kind
-    with planted(name):
-        assert any(not run_seed(first + more, kind=kind).is_good for more in range(SEEDS))
+def test_a_planted_bug_is_found(name: str, record_property) -> None:
+    find_mutant(name, FOUND_BY_SEED[name], record_property, tries=100)
 
 
 def test_each_is_found_by_somebody() -> None:

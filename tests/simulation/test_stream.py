@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from tests.simulation.mutant_kit import find_mutant
 
-from woodpecker.testing.sim.mutants import planted
 from woodpecker.testing.sim.run import run_seed
 
 LATE_LIFE = 50_421  # a user that was struck is replaced after the faults have ended
@@ -25,7 +25,7 @@ def test_the_same_seed_is_the_same_run() -> None:
     assert traced(2) == traced(2)
 
 
-FOUND_BY_SEED = {  # tried from there on: where the code has moved, another one finds it
+FOUND_BY_SEED = {
     "stream_acks_when_sequenced": 1,
     "stream_client_takes_cut_for_unwritten": 5,
     "stream_cursors_hold_done": 1,
@@ -35,7 +35,5 @@ FOUND_BY_SEED = {  # tried from there on: where the code has moved, another one 
 
 
 @pytest.mark.parametrize("mutant", FOUND_BY_SEED)
-def test_a_planted_bug_is_found(mutant: str) -> None:
-    first = FOUND_BY_SEED[mutant]
-    with planted(mutant):
-        assert any(not run_seed(first + more, kind="stream").is_good for more in range(12))
+def test_a_planted_bug_is_found(mutant: str, record_property) -> None:
+    find_mutant(mutant, FOUND_BY_SEED[mutant], record_property, tries=12)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import shutil
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -218,7 +219,7 @@ async def test_a_store_of_a_newer_version(tmp_path):
 
 async def test_a_database_of_another_program(tmp_path, monkeypatch):
     monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
-    with sqlite3.connect(tmp_path / "metadata.sqlite") as db:
+    with closing(sqlite3.connect(tmp_path / "metadata.sqlite")) as db, db:
         db.execute("CREATE TABLE t (x)")
     db.close()
     with pytest.raises(wp.InvalidRequest, match=r"metadata\.sqlite"):

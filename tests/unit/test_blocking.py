@@ -296,6 +296,7 @@ async def test_it_works_where_a_loop_is_running(tmp_path: Path) -> None:
         assert [entry.payload for entry in log.read()] == [b"x"]
 
 
+@pytest.mark.integration
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork with threads: that is the point
 def test_a_forked_child_is_refused_and_does_not_hang(client: blocking.Client) -> None:
     log = client.create_log("x")

@@ -7,6 +7,8 @@ import pytest
 from woodpecker.bench.peers import nats
 from woodpecker.bench.peers.base import NotHere, PeerPlace
 
+pytestmark = pytest.mark.integration
+
 
 async def test_it_is_named_with_the_version_to_get(tmp_path, monkeypatch):
     server = tmp_path / "nats-server"

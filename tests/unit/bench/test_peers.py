@@ -30,6 +30,7 @@ async def absent(_place: PeerPlace):
     yield list[Peer]()
 
 
+@pytest.mark.integration
 async def test_each_system_has_a_row_for_each_load_with_its_settings_beside(tmp_path, monkeypatch):
     monkeypatch.setattr(run, "PEERS", {"sqlite": sqlite.started, "absent": absent})
     async with open_target(str(tmp_path)) as target:
@@ -46,6 +47,7 @@ async def test_each_system_has_a_row_for_each_load_with_its_settings_beside(tmp_
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.integration
 async def test_a_peer_that_fails_is_left_out_and_the_others_go_on(tmp_path, monkeypatch):
     class Weak:
         async def append(self, _payload):
@@ -74,8 +76,10 @@ async def test_what_sqlite_acknowledges_is_in_the_table(tmp_path):
         await peer.log.append(b"a")
         await peer.log.append_many([b"b", b"c"])
     import sqlite3
+    from contextlib import closing
 
-    rows = sqlite3.connect(tmp_path / "bench.sqlite").execute("SELECT payload FROM log").fetchall()
+    with closing(sqlite3.connect(tmp_path / "bench.sqlite")) as db:
+        rows = db.execute("SELECT payload FROM log").fetchall()
     assert rows == [(b"a",), (b"b",), (b"c",)]
 
 

@@ -53,6 +53,7 @@ async def test_what_lanes_do_at_once_is_all_counted():
     assert done.bytes == 10 * done.entries == 10 * len(done.latencies)
 
 
+@pytest.mark.integration
 def test_the_raw_disk_finds_a_method_and_leaves_nothing(tmp_path):
     path = tmp_path / "raw"
     disk = RawFile(path, size_bytes=8 << 20)
@@ -67,6 +68,7 @@ def test_the_raw_disk_finds_a_method_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.integration
 async def test_append_measures_each_size_mode_and_number_in_flight(target):
     wanted = append.AppendPlan(
         plan=SHORT, sizes=(100,), in_flight=(1, 8), rates=(500.0,), background=True
@@ -139,11 +141,13 @@ async def test_read_measures_sealed_segments_in_each_way(target):
     assert all(row.figures["mb_s"] > 0 and row.limit["mb_s"] > 0 for row in rows)
 
 
+@pytest.mark.integration
 async def test_tail_measures_readers_here_and_in_another_process(target):
     rows = await tail.run(target, tail.TailPlan(count=20), quiet)
     assert [row.figures["entries"] for row in rows] == [20, 20]
 
 
+@pytest.mark.integration
 async def test_open_takes_over_from_a_killed_writer(target):
     wanted = reopen.OpenPlan(repeats=1, volume_bytes=1 << 20, in_flight=16)
     (row,) = await reopen.run(target, wanted, quiet)
@@ -166,6 +170,7 @@ def test_only_directories_and_buckets_are_measured(url):
         make_target(url)
 
 
+@pytest.mark.integration
 async def test_mixed_runs_writers_followers_and_catching_up_at_once(target):
     wanted = mixed.MixedPlan(
         plan=SHORT, writers=2, tails=2, catch_ups=1, rate=500, size=1024, volume_bytes=1 << 20
@@ -176,6 +181,7 @@ async def test_mixed_runs_writers_followers_and_catching_up_at_once(target):
     assert caught.figures["mb_s"] > 0
 
 
+@pytest.mark.integration
 async def test_a_ladder_of_rates_is_made_from_what_goes_in(target):
     wanted = append.AppendPlan(
         plan=SHORT, sizes=(), in_flight=(), is_ladder=True, in_flight_bytes=100
@@ -186,6 +192,7 @@ async def test_a_ladder_of_rates_is_made_from_what_goes_in(target):
     assert len(asked) == len(append.LADDER)
 
 
+@pytest.mark.integration
 def test_the_command_writes_json_compares_and_draws(tmp_path):
     old, plot = tmp_path / "old.json", tmp_path / "plot.svg"
     arguments = ["bench", "append", "--store", str(tmp_path), "--pairs", "1", "--seconds", "0.05"]
@@ -201,6 +208,7 @@ def test_the_command_writes_json_compares_and_draws(tmp_path):
     assert "p50_ms" in second.stderr
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "arguments",
     [

@@ -29,6 +29,7 @@ def test_a_line_fits_the_table_and_says_what_was_missed(found, line):
     assert found.line() == line
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("parts", "count"),
     [((targets._file,), 4), pytest.param(targets.PARTS, 10, marks=pytest.mark.slow)],

@@ -294,6 +294,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.integration
 def test_a_loss_that_was_accepted_is_told(cli: Cli) -> None:
     cli.ok("log", "create", "x")
     subprocess.run([sys.executable, "-c", DIES_WHILE_WRITING, cli.store], check=True, timeout=60)

@@ -17,6 +17,8 @@ from woodpecker.cli.dev_processes import Child, stop_all
 from woodpecker.errors import Unavailable
 from woodpecker.testing.servers.process import free_port
 
+pytestmark = pytest.mark.integration
+
 SERVE = """
 import http.server, sys
 class Ready(http.server.BaseHTTPRequestHandler):

@@ -10,12 +10,15 @@ import sys
 from datetime import UTC, datetime
 
 import pytest
+from tests.unit.cli.kit import Cli
 from tests.unit.streaming.client.kit import serving
+from typer.testing import CliRunner
 
 from woodpecker.app_streaming import service_addresses
 from woodpecker.cli.cluster import transaction_state
 from woodpecker.cli.consuming import end_of, start_of
 from woodpecker.cli.feed import Feed
+from woodpecker.cli.main import app
 from woodpecker.cli.produce import Form
 from woodpecker.cli.producing import Request, in_transaction
 from woodpecker.cli.stream_records import as_object, key_in, line_of, message_from_json
@@ -40,6 +43,7 @@ def woodpecker(*args: str, start=("-m", "woodpecker"), **env: str):
     )  # fmt: skip
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "args",
     [
@@ -70,9 +74,7 @@ def test_without_the_extra_its_name_is_told(tmp_path, args) -> None:
     ],
 )
 def test_what_cannot_be_meant_is_refused(tmp_path, args, said) -> None:
-    done = woodpecker("--store", str(tmp_path / "s"), *args, HOME=str(tmp_path))
-    assert done.returncode == 3, done.stderr
-    assert said in done.stderr.decode()
+    assert said in Cli(str(tmp_path / "s")).fails(3, *args)
     assert not (tmp_path / "s").exists()
 
 
@@ -84,19 +86,20 @@ def test_what_cannot_be_meant_is_refused(tmp_path, args, said) -> None:
         ("127.0.0.1:7300,", ("cluster", "status")),
     ],
 )
-def test_an_address_that_is_none_is_refused_at_once(tmp_path, address, args) -> None:
-    done = woodpecker(*args, WOODPECKER_STREAMING_ADDRESS=address, HOME=str(tmp_path))
-    assert done.returncode == 3
-    assert b"use HOST:PORT, for instance 127.0.0.1:7300" in done.stderr
+def test_an_address_that_is_none_is_refused_at_once(address, args) -> None:
+    done = CliRunner().invoke(app, args, env={"WOODPECKER_STREAMING_ADDRESS": address})
+    assert done.exit_code == 3
+    assert "use HOST:PORT, for instance 127.0.0.1:7300" in done.stderr
 
 
 @pytest.mark.parametrize("args", [("consume", "orders"), ("status",), ("log", "list")])
-def test_who_names_no_store_learns_how_to_name_it(tmp_path, args) -> None:
-    done = woodpecker(*args, HOME=str(tmp_path))
-    assert done.returncode == 4
-    assert b"--store" in done.stderr and b"woodpecker up" in done.stderr
+def test_who_names_no_store_learns_how_to_name_it(args) -> None:
+    done = CliRunner().invoke(app, args)
+    assert done.exit_code == 4
+    assert "--store" in done.stderr and "woodpecker up" in done.stderr
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("args", [("channel", "list"), ("consume", "orders")])
 def test_who_names_an_address_of_nobody_learns_soon_why(tmp_path, args) -> None:
     done = woodpecker(*args, WOODPECKER_STREAMING_ADDRESS="127.0.0.1:1", HOME=str(tmp_path))
@@ -115,6 +118,7 @@ def test_how_addresses_may_be_written(given) -> None:
     assert service_addresses(given) == ["a:1", "b:2"]
 
 
+@pytest.mark.integration
 def test_a_port_that_is_taken_is_all_that_is_said(tmp_path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -131,12 +135,9 @@ def test_a_transaction_that_never_was_is_not_called_forgotten() -> None:
     assert transaction_state("aborted") == "aborted"
 
 
-def test_where_no_service_ever_ran_that_is_told(tmp_path) -> None:
-    store = str(tmp_path / "s")
-    assert woodpecker("--store", store, "log", "create", "x", HOME=str(tmp_path)).returncode == 0
-    done = woodpecker("--store", store, "channel", "list", HOME=str(tmp_path))
-    assert done.returncode == 13
-    assert b"woodpecker up" in done.stderr
+def test_where_no_service_ever_ran_that_is_told(cli) -> None:
+    cli.ok("log", "create", "x")
+    assert "woodpecker up" in cli.fails(13, "channel", "list")
 
 
 @pytest.mark.parametrize(

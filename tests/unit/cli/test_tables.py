@@ -72,6 +72,7 @@ def _on_terminal(columns: int, *args: str) -> list[str]:
     return data.decode().splitlines()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("command", "rows"),
     [("log list --sizes", 2), ("segment list orders", 1), ("cursor list orders", 2)],

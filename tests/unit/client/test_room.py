@@ -47,6 +47,7 @@ async def test_ready_serves_entries_with_headers(writer):
     assert await asyncio.gather(*futures) == list(range(20))
 
 
+@pytest.mark.deep
 async def test_append_waits_whatever_an_entry_costs_besides_its_payload(writer):
     batches = (writer.append_many([bytes(100)] * 3_900) for _ in range(8))
     ranges = await asyncio.gather(*batches)

@@ -349,6 +349,7 @@ async def test_the_largest_batch_and_one_byte_more():
         assert writer.next_seq == 2
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_zero_length_entries_by_the_million():
     async with a_world(queue_max_bytes=1 << 30) as world, await world.writer() as writer:

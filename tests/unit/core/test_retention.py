@@ -172,6 +172,7 @@ def large_register() -> Register:
     return register
 
 
+@pytest.mark.deep
 def test_the_manifest_of_100_000_segments_stays_below_256_kib() -> None:
     register = large_register()
     manifest = Manifest(

@@ -62,6 +62,7 @@ async def test_confluent_kafka(address, codec):
     ]
 
 
+@pytest.mark.integration
 async def test_two_members_share_the_partitions(address):
     admin = AdminClient({"bootstrap.servers": address})
     made = admin.create_topics([NewTopic("clicks", num_partitions=4, replication_factor=3)])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.unit.logstore.fleet_kit import Fleet, Load, a_fleet, create, members, payloads, states
 
 from woodpecker.client.deletion import delete_log
@@ -103,6 +104,7 @@ async def test_a_drained_node_takes_no_block_of_a_new_segment() -> None:
         await writer.close()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_writer_that_is_gone_holds_up_a_drain_for_minutes_not_for_ever() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -94,6 +95,7 @@ async def _fill(path: Path, value: bytes = b"one") -> str:
     return version
 
 
+@pytest.mark.integration
 async def test_no_increment_is_lost_among_processes(path, store):
     # The database is created by all at once, too.
     processes = [_start(ADDER, str(path), "40") for _ in range(5)]
@@ -109,6 +111,7 @@ async def test_no_increment_is_lost_among_processes(path, store):
     assert found.value == b"200"
 
 
+@pytest.mark.integration
 async def test_a_lock_held_by_a_stopped_process_names_it(path, store):
     version = await store.put(KEY, b"one", expect=None)
     holder = _start(HOLDER, str(path))
@@ -133,6 +136,7 @@ async def test_a_lock_held_by_a_stopped_process_names_it(path, store):
     await store.put(KEY, b"two", expect=version)
 
 
+@pytest.mark.integration
 async def test_what_was_committed_survives_a_kill(path):
     script = ADDER.replace("await store.close()", "import os; os.kill(os.getpid(), 9)")
     process = _start(script, str(path), "25")
@@ -161,7 +165,7 @@ async def test_every_commit_is_synced(path, store):
 async def test_ten_thousand_records_are_listed_whole(path, store):
     await store.put(KEY, b"x", expect=None)
     rows = [(f"meta/many/{number:05}", b"v" * 100) for number in range(10_000)]
-    with sqlite3.connect(path) as db:
+    with closing(sqlite3.connect(path)) as db, db:
         db.executemany("INSERT INTO record (key, value) VALUES (?, ?)", rows)
     db.close()
     listed = await store.list("meta/many/", limit=20_000)
@@ -195,6 +199,7 @@ async def test_read_only_never_writes(path, has_empty_journal):
     assert _snapshot(path.parent) == before
 
 
+@pytest.mark.integration
 async def test_the_journal_stays_short_beside_others(path, store):
     """Its folding is ours: SQLite's own can lose a commit where several write."""
     version = await store.put(KEY, b"x", expect=None)  # stays open, and writes no more
@@ -266,7 +271,7 @@ async def test_a_file_that_is_no_database(path, read_only):
 
 @pytest.mark.parametrize("read_only", [True, False])
 async def test_a_database_of_another_program(path, read_only):
-    with sqlite3.connect(path) as db:
+    with closing(sqlite3.connect(path)) as db, db:
         db.execute("CREATE TABLE record (version INTEGER, key TEXT, value BLOB)")
     db.close()
     before = _snapshot(path.parent)
@@ -307,6 +312,7 @@ async def test_a_directory_that_cannot_be_created(tmp_path):
     await store.close()
 
 
+@pytest.mark.integration
 async def test_rights_are_missing():
     script = """
         import asyncio, os, sys
@@ -346,6 +352,7 @@ async def test_rights_are_missing():
         assert _snapshot(path.parent) == before
 
 
+@pytest.mark.integration
 async def test_a_file_that_cannot_grow(path):
     # RLIMIT_FSIZE stands in for a full disk: the system refuses to extend the journal.
     script = """

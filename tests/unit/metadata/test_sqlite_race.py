@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -20,12 +21,11 @@ class Racing:
     def execute(self, sql: str) -> sqlite3.Cursor:
         self._statements += 1
         if self._statements == 2:
-            with sqlite3.connect(self._path) as other:
+            with closing(sqlite3.connect(self._path)) as other:
                 other.execute("BEGIN")
                 other.execute("CREATE TABLE record (x)")
                 other.execute(f"PRAGMA application_id = {APPLICATION_ID}")
                 other.execute("COMMIT")
-            other.close()
         return self._db.execute(sql)
 
     def close(self) -> None:

@@ -115,6 +115,7 @@ def test_several_pass_everything_on(
     assert len(caplog.records) == len(Event)
 
 
+@pytest.mark.integration
 def test_without_the_extra_the_error_names_it() -> None:
     program = (
         "import sys; sys.modules['opentelemetry'] = None\n"
@@ -133,6 +134,7 @@ def test_without_the_extra_the_error_names_it() -> None:
     assert "pip install 'woodpecker-wal[otel]'" in done.stdout
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "says",
     [

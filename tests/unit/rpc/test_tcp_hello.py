@@ -395,6 +395,7 @@ async def test_who_is_refused_is_told_to_the_operator_once(caplog):
     assert caplog.text.count("refused a client at 127.0.0.1: the shared secret") == 1
 
 
+@pytest.mark.integration
 async def test_secret_and_certificates_change_while_links_are_made(tmp_path):
     """First each side knows the new secret beside the old one, then the new one alone."""
     places = [tmp_path / side for side in ("node", "client")]

@@ -180,6 +180,7 @@ async def test_no_descriptor_left_refuses_and_the_writer_lives(store, tmp_path, 
     assert payloads_of(await read(store, log.ref())) == [b"before", b"after"]
 
 
+@pytest.mark.integration
 async def test_a_burst_over_more_logs_than_descriptors_is_written_in_turn(tmp_path):
     """Every writer has a block at once; only so many may have files open; nobody is ended by that."""
     script = """

@@ -198,6 +198,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("has_inotify", [True, False])
 async def test_a_reader_is_woken_by_another_process_and_reads_on_after_its_death(
     directory, other, monkeypatch, has_inotify

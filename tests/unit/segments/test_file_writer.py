@@ -307,6 +307,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.integration
 async def test_a_really_full_disk_refuses_and_goes_on(tmp_path):
     """The kernel's limit on file sizes, in a process of its own, stands for the full disk."""
     if resource.getrlimit(resource.RLIMIT_FSIZE)[1] != resource.RLIM_INFINITY:

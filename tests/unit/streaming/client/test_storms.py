@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from tests.tiers import seeds
 from tests.unit.streaming.node.kit import Cluster
 
 from woodpecker.errors import Aborted, WoodpeckerError
@@ -236,7 +237,7 @@ async def storm(seed: int, seconds: float) -> Load:
     return load
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(2, fast=1))
 def test_nothing_is_lost_or_seen_twice(seed: int) -> None:
     load = run(storm(seed, 15))
     assert len(load.told) > 300

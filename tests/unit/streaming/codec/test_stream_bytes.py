@@ -172,6 +172,7 @@ def test_a_checkpoint_torn_or_flipped_is_refused(
             decode_checkpoint(wrong)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("count", [0, 15, 16, 17, 1000, 65_535, 65_536])
 def test_a_large_checkpoint_is_made_and_read_in_steps(count: int) -> None:
     fold = Fold(next_seq=count)

@@ -244,6 +244,7 @@ async def test_a_frozen_node_gets_nothing() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_slow_opening_that_moves_is_never_ended() -> None:
     world = World(replace(DEFAULTS, pchannels=1, expected_nodes=2))
@@ -407,6 +408,7 @@ async def test_what_was_decided_before_an_outage_is_not_done_after_it() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_while_a_write_is_in_doubt_nothing_else_is_decided_however_long() -> None:
     world = await running("n1", "n2", pchannels=1)

@@ -167,9 +167,16 @@ async def writes_unclear(cluster: Cluster, member: Member) -> None:
 
 
 @pytest.mark.parametrize(
-    "act", [crash, lose_streams, usurp, release, objects_away, records_away, writes_unclear]
+    "act",
+    [
+        crash,
+        *(
+            pytest.param(act, marks=pytest.mark.deep)
+            for act in (lose_streams, usurp, release, objects_away, records_away, writes_unclear)
+        ),
+    ],
 )
-@pytest.mark.parametrize("delay_ms", [0, 3])
+@pytest.mark.parametrize("delay_ms", [0, pytest.param(3, marks=pytest.mark.deep)])
 def test_at_any_step(act: Any, delay_ms: int) -> None:
     for turns in range(1, MOST, EVERY):
         if run(_one(act, delay_ms, turns)):

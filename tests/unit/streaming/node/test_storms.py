@@ -7,6 +7,7 @@ import contextlib
 import random
 
 import pytest
+from tests.tiers import seeds
 from tests.unit.streaming.node.kit import EARLIEST, VCID, Cluster, Member, P, a_cluster, until
 from tests.unit.streaming.node.storm import (
     AGAIN,
@@ -75,7 +76,7 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
         assert member.life.line.fold == whole
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12))
 @on_virtual_time
 async def test_wandering_owners_lose_and_repeat_nothing(seed: int) -> None:
     rng = random.Random(seed)
@@ -178,7 +179,7 @@ async def subscriber(
             stream.cut()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_trims_take_nothing_that_a_subscription_still_needs(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

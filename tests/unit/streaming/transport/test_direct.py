@@ -6,7 +6,6 @@ import random
 from contextlib import asynccontextmanager, suppress
 
 import pytest
-import uvloop
 
 from woodpecker.access import Access
 from woodpecker.bench.processes import free_port
@@ -63,7 +62,18 @@ async def until_direct(stream):
         await exchange(stream, 1000, 1, 20_000, 2)
 
 
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def on_uvloop(main):
+    # The fast tier also runs where uvloop is not installed.
+    import uvloop
+
+    return uvloop.run(main)
+
+
+@pytest.mark.parametrize(
+    "run",
+    [asyncio.run, pytest.param(on_uvloop, marks=pytest.mark.integration)],
+    ids=["asyncio", "uvloop"],
+)
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_path, run, has_tls):
     files = make_certificates(tmp_path)
@@ -83,6 +93,7 @@ def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_
     run(main())
 
 
+@pytest.mark.integration
 async def test_a_late_reader_whose_process_has_forked_gets_the_end_whole():
     async with opened() as (_, _, stream):
         await until_direct(stream)
@@ -141,6 +152,7 @@ async def test_a_ticket_is_good_once_and_not_behind_a_forwarded_port():
         await exchange(stream, 5)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\0\0\0\x20" + b"0" * 32])
 async def test_a_stranger_hears_nothing(sent):
     port = free_port()

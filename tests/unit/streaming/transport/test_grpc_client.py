@@ -44,6 +44,7 @@ async def test_a_call_was_surely_not_sent(silent, dialer) -> None:
     assert await kind_of(call) is Class.UNAVAILABLE
 
 
+@pytest.mark.integration
 async def test_a_dialer_that_is_closed_ends_who_waits_for_a_connection(silent, dialer) -> None:
     call = asyncio.ensure_future(dialer.endpoint(silent).call(ADD, timeout_ms=60_000))
     stream = dialer.endpoint(silent).discover()

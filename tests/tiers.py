@@ -1,0 +1,100 @@
+"""Sorts the tests into tiers by what they cost. ``pytest --tier NAME`` runs one tier.
+
+A test's folder sets its tier. A marker moves it to a later one, never to an earlier one, so a run
+can leave out the folders of later tiers without importing them.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent
+
+# The tiers in order, each with the command that runs it.
+COMMANDS = {
+    "fast": "make test",
+    "integration": "make test-integration",
+    "deep": "make test-deep",
+    "kill": "make kill-short",
+    "slow": "make test-slow",
+}
+TIERS = list(COMMANDS)
+
+# Every other folder belongs to the fast tier.
+FOLDERS = {
+    "conformance/uvloop": "integration",
+    "integration": "integration",
+    "kafka": "integration",
+    "stores": "integration",
+    "exhaustive": "deep",
+    "simulation": "deep",
+    "kill": "kill",
+}
+
+
+def seeds(count: int, *, fast: int = 3) -> list[object]:
+    """Parameters for a test of ``count`` seeds. All but the first few belong to the deep tier."""
+    return [pytest.param(n, marks=() if n < fast else pytest.mark.deep) for n in range(count)]
+
+
+def tier_of_path(path: Path) -> str:
+    found = (tier for folder, tier in FOLDERS.items() if path.is_relative_to(ROOT / folder))
+    return next(found, "fast")
+
+
+def tier_of(item: pytest.Item) -> str:
+    marked = (marker.name for marker in item.iter_markers() if marker.name in TIERS)
+    return max([tier_of_path(item.path), *marked], key=TIERS.index)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tier",
+        action="append",
+        choices=TIERS,
+        help="run only this tier; repeatable (default: every tier but slow)",
+    )
+
+
+def _chosen(config: pytest.Config) -> list[str]:
+    return config.getoption("--tier") or TIERS[:-1]
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    latest = max(map(TIERS.index, _chosen(config)))
+    return TIERS.index(tier_of_path(collection_path)) > latest or None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    chosen = _chosen(config)
+    config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in chosen])
+    items[:] = [item for item in items if tier_of(item) in chosen]
+    # The longest files are here. Started last, they would keep one worker busy after the others.
+    items.sort(key=lambda item: not item.path.is_relative_to(ROOT / "kafka"))
+
+
+def _refuse_process(*_: object, **__: object) -> None:
+    pytest.fail("a test of the fast tier must not start a process: mark it as `integration`")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Keeps the fast tier fast, and independent of the programs that are installed."""
+    with pytest.MonkeyPatch.context() as patch:
+        if tier_of(item) == "fast" and not item.get_closest_marker("smoke"):
+            patch.setattr(subprocess.Popen, "_execute_child", _refuse_process)
+            patch.setattr(os, "fork", _refuse_process)
+        return (yield)
+
+
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, config: pytest.Config
+) -> None:
+    others = [COMMANDS[tier] for tier in TIERS if tier not in _chosen(config)]
+    if others and config.getoption("--tier"):
+        terminalreporter.line(f"Other tiers: {', '.join(others)}. All of them: make test-all.")
