@@ -71,7 +71,7 @@ def test_settings_are_applied_or_shown_as_not_enforced(server):
     assert list(described["not_enforced"]) == ["retention.bytes"]
 
 
-@pytest.mark.parametrize("acks", [-1])
+@pytest.mark.parametrize("acks", [-1, 0])
 def test_a_producer_above_its_quota_keeps_all_its_messages_in_order(server, acks):
     _, options = server
     values, throttles = [b"%10000d" % number for number in range(40)], []
@@ -79,3 +79,9 @@ def test_a_producer_above_its_quota_keeps_all_its_messages_in_order(server, acks
     assert not any(error for error, _ in produce(slow, f"slow.{acks}", values))
     assert [one.value() for one in consume(options, f"slow.{acks}", len(values))] == values
     assert throttles or acks == 0
+
+
+def test_a_message_above_the_size_of_a_request_gets_a_final_error(server):
+    _, options = server
+    reports = produce(options | {"message.max.bytes": 10**8}, "large", [bytes(33 << 20), b"next"])
+    assert [error and error.code() for error, _ in reports] == [KafkaError.MSG_SIZE_TOO_LARGE, None]

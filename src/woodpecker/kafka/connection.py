@@ -3,6 +3,9 @@
 Requests begin one after the other, in their order. An answer that only waits for the disk is ``Later``, so a
 producer may have many under way. All answers that are ready in a turn of the loop leave in one write; a lone
 one leaves at once.
+
+A producer with acks=0 may leave as soon as it has sent its batches. Those that have not begun by
+then, for example because of a quota, are still written.
 """
 
 from __future__ import annotations
@@ -22,12 +25,15 @@ from woodpecker.kafka.ports import Outcome
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.bare import BARE, is_token, read_token, write_token
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
+from woodpecker.kafka.wire.oversized import OversizedRequest
+from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.runtime.runtime import Runtime
 
 FRAME_MAX_BYTES = 32 << 20
 HELD_MAX_BYTES = 48 << 20  # of requests without an answer; then nothing more is read
 HELD_MAX_COUNT = 1000
+ORPHANED_MAX_BYTES = 256 << 20  # of batches with acks=0, from all clients that have left
 FIRST_REQUEST_S = (
     30.0  # who has asked for nothing by then goes, so that silent ones keep nobody out
 )
@@ -93,12 +99,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._connections = connections
         self._received = self._buffer = received
         self._filled = 0
+        self._oversized: OversizedRequest | None = None
+        self._beginning: Request | None = None
         self._requests: deque[tuple[Request, int]] = deque()
         self._slots: deque[_Slot] = deque()
         self._held = 0
         self._is_flushing = False
         self._is_reading = True
         self._is_last = False
+        self._is_lost = False
+        self._is_dismissed = False  # it was the server that ended the connection
         self._more = asyncio.Event()
         self._writable = asyncio.Event()
         self._worker: asyncio.Task[None] | None = None
@@ -121,10 +131,42 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREAD_MS)
         self._writable.set()
         self._connections.add(self)
+        self._start_worker()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_lost = True
+        self._requests = deque(one for one in self._requests if _is_unacknowledged(one[0]))
+        is_writing = self._beginning is not None and _is_unacknowledged(self._beginning)
+        if self._is_dismissed or not (self._requests or is_writing) or not self._may_stay():
+            self._leave()
+            return
+        self._writable.set()
+        if not is_writing:
+            self._start_worker()
+
+    def _may_stay(self) -> bool:
+        """Whether there is memory for the batches of one more client that has left."""
+        if sum(one.orphaned_bytes for one in self._connections) <= ORPHANED_MAX_BYTES:
+            return True
+        _log.warning(
+            "Kafka client %r at %s has left, and its waiting batches with acks=0 are dropped: "
+            "such batches already take more than %d bytes",
+            self.session.client, self.session.host, ORPHANED_MAX_BYTES,
+        )  # fmt: skip
+        return False
+
+    @property
+    def orphaned_bytes(self) -> int:
+        """What it still holds although its client has left."""
+        return self._held if self._is_lost else 0
+
+    def _start_worker(self) -> None:
+        if self._worker is not None:
+            self._worker.cancel()
         self._worker = self._runtime.spawn(self._work(), "kafka serve")
         self._worker.add_done_callback(self._done)
 
-    def connection_lost(self, exc: Exception | None) -> None:
+    def _leave(self) -> None:
         self._connections.discard(self)
         if self._worker is not None:
             self._worker.cancel()  # answers that wait for the disk end by themselves
@@ -142,10 +184,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Take all whole frames out of the buffer."""
         self._filled += nbytes
-        begin = 0
         try:
+            begin = self._skip(0)
             while self._filled - begin >= SIZE.size:
                 size = self._size_at(begin)
+                if size - SIZE.size > FRAME_MAX_BYTES:
+                    self._oversized = OversizedRequest(size - SIZE.size, FRAME_MAX_BYTES)
+                    begin = self._skip(begin + SIZE.size)
+                    continue
                 if self._filled - begin < size:
                     break
                 self._take(memoryview(self._buffer)[begin + SIZE.size : begin + size])
@@ -159,17 +205,30 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _size_at(self, begin: int) -> int:
         (size,) = SIZE.unpack_from(self._buffer, begin)
-        if not 8 <= size <= FRAME_MAX_BYTES:
-            raise Malformed(f"a request of {size} bytes; {FRAME_MAX_BYTES} are taken at most")
+        if size < 8:
+            raise Malformed(f"a request of {size} bytes")
         return int(size) + SIZE.size
+
+    def _skip(self, begin: int) -> int:
+        """Pass the bytes of an oversized request, if one is arriving. Returns: where they end."""
+        if self._oversized is None:
+            return begin
+        end = begin + self._oversized.feed(memoryview(self._buffer)[begin : self._filled])
+        if self._oversized.is_complete:
+            self._queue(self._oversized.request(), self._oversized.kept_bytes)
+            self._oversized = None
+        return end
 
     def _take(self, frame: memoryview) -> None:
         if self.session.is_bare and is_token(frame):
             request = read_token(frame, self.session.client)
         else:
             request = read_request(frame)
-        self._requests.append((request, len(frame)))
-        self._held += len(frame)
+        self._queue(request, len(frame))
+
+    def _queue(self, request: Request, size: int) -> None:
+        self._requests.append((request, size))
+        self._held += size
         self._more.set()
         if self._is_full and self._is_reading and self._transport is not None:
             self._is_reading = False
@@ -204,15 +263,21 @@ class KafkaConnection(asyncio.BufferedProtocol):
         try:
             while True:
                 while not self._requests:
+                    if self._is_lost:
+                        self._connections.discard(self)
+                        return
                     self._more.clear()
                     await self._more.wait()
                 if not self._writable.is_set():
                     await self._writable.wait()
                 request, size = self._requests.popleft()
                 self.session.client, self.session.version = request.client, request.version
+                self.session.too_large = request.too_large
                 slot = _Slot(size)
                 self._slots.append(slot)
+                self._beginning = request
                 answer = await self._answer(request)
+                self._beginning = None
                 if isinstance(answer, Later):
                     self._finish(slot, request, answer)
                 else:
@@ -279,13 +344,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def close(self) -> None:
         """End it; what is on its way to the client still goes."""
+        self._dismiss()
         if self._transport is not None:
             self._transport.close()
 
     def abort(self) -> None:
         """End it at once."""
+        self._dismiss()
         if self._transport is not None:
             self._transport.abort()
+
+    def _dismiss(self) -> None:
+        self._is_dismissed = True
+        if self._is_lost:
+            self._leave()
 
     def _done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (bug := task.exception()) is not None:
@@ -294,3 +366,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _fail(self, bug: BaseException) -> None:
         _log.error("an answer to a Kafka client failed", exc_info=bug)
         self.close()
+
+
+def _is_unacknowledged(request: Request) -> bool:
+    return isinstance(request.body, ProduceRequest) and request.body.acks == 0

@@ -56,7 +56,8 @@ async def _offset(
             answer.offset, answer.timestamp = found.offset, found.time_ms
             answer.leader_epoch = found.leader_epoch
     except Refused as error:
-        answer.error_code = error_of(error)
+        answer.error_code = code = error_of(error)
+        tools.warn(topic, code, error.message)
     return answer
 
 

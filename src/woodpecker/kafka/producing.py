@@ -66,6 +66,8 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
             begun.append(one)
             if request.acks not in (0, *DURABLE):
                 one.error = Error.INVALID_REQUIRED_ACKS
+            elif tools.session.too_large:
+                one.error, one.message = Error.MESSAGE_TOO_LARGE, tools.session.too_large
             else:
                 await _begin(tools, one, partition)
     waits = (one.offset for one in reversed(begun) if one.offset is not None)

@@ -17,6 +17,7 @@ class Session:
         host: the client's address.
         client: what it calls itself.
         version: of the request that is beginning; they begin one after the other.
+        too_large: why the records of that request were discarded; "": they were not.
         caller: who logged in; None: nobody yet, and nobody need to while the service has no users.
         is_private: nobody can listen.
         mechanism, scram: of a login on its way.
@@ -31,6 +32,7 @@ class Session:
     host: str
     client: str = ""
     version: int = 0
+    too_large: str = ""
     caller: Caller | None = None
     is_private: bool = False
     mechanism: str = ""

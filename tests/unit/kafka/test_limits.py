@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import gzip
+import random
 import struct
 
 import cramjam
 import lz4.frame
 import pytest
 import zstandard
-from tests.unit.kafka.service_kit import a_service, batch
+from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.errors import Corrupt, Unavailable
-from woodpecker.kafka import codecs, records
+from woodpecker.kafka import codecs, connection, records
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.frames import write_request
+from woodpecker.kafka.wire.oversized import OversizedRequest
+from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 from woodpecker.streaming.node.kafka.fetching import Fetching
 from woodpecker.streaming.unpacking import UNREADABLE, unpacked
@@ -102,6 +106,44 @@ async def test_such_a_batch_that_is_already_stored_does_not_break_lookups_by_tim
 def test_native_consumers_are_warned_of_a_batch_that_they_get_unopened(bomb, caplog):
     assert dict(unpacked(bomb).properties[0])[UNREADABLE]
     assert "kafka.unreadable" in caplog.text
+
+
+@pytest.mark.parametrize("step", [1, 7, 1 << 20])
+@on_virtual_time
+async def test_a_request_above_the_frame_limit_is_answered(step, monkeypatch, caplog):
+    monkeypatch.setattr(connection, "FRAME_MAX_BYTES", 1_000)
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", partitions=2)
+        request = produce_request("t", batch(bytes(3_000)))
+        request.topic_data[0].partition_data += [
+            records_api.ProducePartition(index=1, records=None),
+            records_api.ProducePartition(index=2, records=b""),
+        ]
+        client.send(request, step=step)
+        (topic,) = (await client.answer(records_api.ProduceRequest)).responses
+        assert [(one.index, one.error_code) for one in topic.partition_responses] == [
+            (index, Error.MESSAGE_TOO_LARGE) for index in range(3)
+        ]
+        assert "at most 1000" in caplog.text
+        assert (await client.produce("t", batch(b"small"))).base_offset == 0
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_oversized_request_with_damaged_bytes_is_read_or_refused(seed):
+    rng = random.Random(seed)
+    frame = write_request(0, 8, 1, "c", produce_request("t", batch(b"v")))[4:]
+    outcomes = set()
+    for _ in range(300):
+        data = bytearray(frame)
+        data[rng.randrange(len(data))] = rng.randrange(256)
+        oversized = OversizedRequest(len(data), 10)
+        try:
+            assert oversized.feed(memoryview(data + b"next")) == len(data)
+            outcomes.add(bool(oversized.request().too_large))
+        except Malformed:
+            outcomes.add("malformed")
+    assert outcomes == {True, "malformed"}
 
 
 async def metadata(client, *names):

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
+from woodpecker.kafka import connection
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.testing.virtual import on_virtual_time
@@ -65,7 +66,7 @@ async def test_a_new_connection_for_each_batch_does_not_escape_the_quota():
         assert service.runtime.monotonic_ms() - began_ms > 8_500
 
 
-@pytest.mark.parametrize("leaves", [False])
+@pytest.mark.parametrize("leaves", [False, True])
 @on_virtual_time
 async def test_batches_without_acknowledgement_arrive_even_if_their_client_has_left(leaves):
     async with a_service() as service:
@@ -79,6 +80,32 @@ async def test_batches_without_acknowledgement_arrive_even_if_their_client_has_l
         await asyncio.sleep(8)
         assert await service.values("t") == VALUES
         assert service.server.connections == (0 if leaves else 1)
+
+
+@on_virtual_time
+async def test_what_clients_that_have_left_may_hold_in_memory_is_bounded(monkeypatch, caplog):
+    monkeypatch.setattr(connection, "ORPHANED_MAX_BYTES", 150_000)
+    async with a_service() as service:
+        for client in await limited(service), service.connect():
+            send_all(client, acks=0)
+            client.close()
+        await asyncio.sleep(30)
+        assert len(VALUES) <= len(await service.values("t")) < 2 * len(VALUES)
+        assert "acks=0 are dropped" in caplog.text
+
+
+@on_virtual_time
+async def test_a_waiting_batch_is_not_written_after_its_client_has_given_up():
+    """The client sends it again on its next connection, so it would be a duplicate."""
+    async with a_service() as service:
+        client = await limited(service)
+        await client.produce("t", batch(bytes(10 * RATE)))
+        client.send(produce_request("t", batch(b"late")))
+        client.send(produce_request("t", batch(b"unacknowledged"), acks=0))
+        await asyncio.sleep(1)
+        client.close()
+        await asyncio.sleep(15)
+        assert (await service.values("t"))[1:] == [b"unacknowledged"]
 
 
 @on_virtual_time

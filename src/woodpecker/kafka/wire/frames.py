@@ -21,13 +21,19 @@ class UnknownVersion(Malformed):
 
 
 class Request(Struct, frozen=True, kw_only=True):
-    """One request, read whole. ``body``: None where only the versions offered can be answered."""
+    """One request, read whole.
+
+    Attributes:
+        body: None where only the versions offered can be answered.
+        too_large: why the records of a Produce request were discarded; "": they were not.
+    """
 
     api: Api
     version: int
     correlation: int
     client: str
     body: object
+    too_large: str = ""
 
 
 def read_request(data: memoryview) -> Request:

@@ -1,0 +1,92 @@
+"""Reads a Produce request that is too large to hold, so that it can be refused by partition.
+
+A client whose connection is closed instead sends the same request again until it times out.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Generator
+
+from msgspec import structs
+
+from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.frames import Request, read_request
+from woodpecker.kafka.wire.tables import Malformed
+
+PRODUCE = 0
+KEPT_MAX_BYTES = 1 << 20
+_INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
+
+# A step says how many bytes come next, and whether to keep them.
+_Steps = Generator[tuple[int, bool], None, None]
+
+
+class OversizedRequest:
+    """Takes the bytes of one frame as they arrive, and keeps all but its record batches."""
+
+    def __init__(self, size: int, max_bytes: int) -> None:
+        self._left = size
+        self._problem = f"a request of {size} bytes; at most {max_bytes} are taken"
+        self._kept = bytearray()
+        self._steps = self._walk()
+        self._wanted, self._keeps = next(self._steps)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the whole frame has arrived."""
+        return not self._left
+
+    @property
+    def kept_bytes(self) -> int:
+        """How much memory the request holds."""
+        return len(self._kept)
+
+    def feed(self, data: memoryview) -> int:
+        """Take bytes of the frame, and return how many of them belong to it.
+
+        Raises:
+            Malformed: it is no Produce request, or is too large even without its batches.
+        """
+        at = 0
+        while self._left and at < len(data):
+            count = min(self._wanted, len(data) - at, self._left)
+            if self._keeps:
+                self._kept += data[at : at + count]
+            if len(self._kept) > KEPT_MAX_BYTES:
+                raise Malformed(self._problem)
+            at, self._left, self._wanted = at + count, self._left - count, self._wanted - count
+            while not self._wanted and self._left:
+                self._wanted, self._keeps = next(self._steps)
+        return at
+
+    def request(self) -> Request:
+        """The complete request, without records. Raises: Malformed."""
+        return structs.replace(read_request(memoryview(self._kept)), too_large=self._problem)
+
+    def _walk(self) -> _Steps:
+        """The layout of versions 3 to 8, which is the same."""
+        yield 8, True
+        key, version, _ = struct.unpack(">hhi", self._kept)
+        if key != PRODUCE or not APIS[PRODUCE].first <= version <= APIS[PRODUCE].last:
+            raise Malformed(self._problem)
+        yield from self._text()  # the client id
+        yield from self._text()  # the transactional id
+        yield 2 + 4 + 4, True  # acks, the timeout and the number of topics
+        for _ in range(self._last(_INT32)):
+            yield from self._text()
+            yield 4, True
+            for _ in range(self._last(_INT32)):
+                yield 4 + 4, True  # the partition and the size of its records
+                size = self._last(_INT32)
+                self._kept[-4:] = _INT32.pack(0)
+                yield size, False
+        raise Malformed(self._problem)
+
+    def _text(self) -> _Steps:
+        yield 2, True
+        yield self._last(_INT16), True
+
+    def _last(self, number: struct.Struct) -> int:
+        """The length that was just read. That of a null counts as 0."""
+        return max(0, int(number.unpack(self._kept[-number.size :])[0]))
