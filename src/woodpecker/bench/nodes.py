@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
-from urllib.request import urlopen
 
 from woodpecker.bench.machine import (
     cpu_seconds_of,
@@ -26,6 +25,7 @@ from woodpecker.bench.processes import (
     end_with_parent,
     free_port,
 )
+from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable
 
 START_TIMEOUT_S, ASK_TIMEOUT_S = 60.0, 5.0
@@ -155,7 +155,7 @@ async def _start(directory: Path, name: str) -> NodeProcess:
 
 def _ask(url: str) -> dict[str, Any]:
     try:
-        with urlopen(url, timeout=ASK_TIMEOUT_S) as answer:  # noqa: S310  our own node
+        with open_directly(url, timeout_s=ASK_TIMEOUT_S) as answer:
             found: dict[str, Any] = json.load(answer)
             return found
     except (OSError, ValueError) as error:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.cli.dev_layout import Program
+from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable
 from woodpecker.runtime.runtime import SystemRuntime
 
@@ -130,9 +131,8 @@ def _environment(program: Program) -> Mapping[str, str]:
 def _answers(method: str, url: str) -> bool:
     """Whether the process says yes: any other answer, or none, is a no."""
     request = urllib.request.Request(url, method=method)  # noqa: S310  made by us
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with opener.open(request, timeout=ASK_TIMEOUT_S) as reply:
+        with open_directly(request, timeout_s=ASK_TIMEOUT_S) as reply:
             return bool(reply.status in (200, 201))
     except (OSError, ValueError):
         return False

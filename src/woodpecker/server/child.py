@@ -14,7 +14,6 @@ import asyncio
 import logging
 import os
 import sys
-import urllib.request
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from typing import Any
 import msgspec
 
 from woodpecker.core.backoff import delay_ms
+from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 
@@ -106,7 +106,7 @@ class JournalChild:
         if not self._word.http:
             return None
         try:
-            with urllib.request.urlopen(f"http://{self._word.http}{path}", timeout=PAGE_S) as reply:
+            with open_directly(f"http://{self._word.http}{path}", timeout_s=PAGE_S) as reply:
                 found: bytes = reply.read()
                 return found
         except OSError:

@@ -18,10 +18,10 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from urllib.request import urlopen
 
 from woodpecker.bench.machine import cpu_seconds_of, rss_mb
 from woodpecker.core.costs import MONTH_S, RequestPrices
+from woodpecker.direct_http import open_directly
 from woodpecker.testing.internal.faults.arena import say
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.logstore import LogStoreNode
@@ -147,7 +147,7 @@ async def _requests(processes: Sequence[ServerProcess]) -> Counter[str]:
 
 def _metrics(process: ServerProcess) -> str:
     address: str = process.http  # type: ignore[attr-defined]  # all three kinds have one
-    with urlopen(f"http://{address}/metrics", timeout=10) as reply:
+    with open_directly(f"http://{address}/metrics", timeout_s=10) as reply:
         return str(reply.read().decode())
 
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from woodpecker.direct_http import open_directly
 from woodpecker.programs import require_program
 from woodpecker.testing.servers.certificates import Certificates
 from woodpecker.testing.servers.process import LOOPBACK, Host, free_port, wait_until_stopped
@@ -94,7 +95,7 @@ class EtcdMember:
 
     def _is_healthy(self) -> bool:
         try:
-            with urllib.request.urlopen(self.health_url, timeout=2) as reply:
+            with open_directly(self.health_url, timeout_s=2) as reply:
                 return bool(json.load(reply).get("health") == "true")
         except (OSError, ValueError):
             return False
@@ -203,7 +204,7 @@ class EtcdCluster:
             {"Authorization": token} if token else {},
         )
         try:
-            with urllib.request.urlopen(request, timeout=10, context=context) as reply:
+            with open_directly(request, timeout_s=10, tls=context) as reply:
                 return bytes(reply.read())
         except urllib.error.HTTPError as error:
             raise AssertionError(f"etcd {path}: {error.read().decode()}") from error
