@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.cli.cluster import node_state
@@ -33,7 +33,7 @@ async def records(client: Client) -> list[NodeRecord]:
 
     env = client.environment
     found = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
-    return [stored.record for stored in found.values()]
+    return [stored.record for stored in found.values() if not stored.record.is_forgotten]
 
 
 async def pchannels(client: Client) -> list[PchannelRecord]:
@@ -126,9 +126,10 @@ async def drain(session: Session, client: Client, node: str, *, on: bool, wait: 
 async def forget(session: Session, client: Client, node: str) -> None:
     """Remove the record of a node that is gone for good.
 
-    Raises: NotFound; InvalidRequest: it lives, or the store removes nothing; Unavailable, OutcomeUnknown.
+    Raises: NotFound; InvalidRequest: it lives; Unavailable, OutcomeUnknown.
     """
     from woodpecker.streaming.codec.records import NODES
+    from woodpecker.streaming.metadata.node_session import forget_node
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
@@ -144,16 +145,9 @@ async def forget(session: Session, client: Client, node: str) -> None:
     if seen.record.is_up:  # it may be out of reach from here only
         await env.runtime.sleep_ms(SILENCE_MS)
     try:
-        is_removed = await streams.remove(key, expect=seen.version)
+        await forget_node(streams, seen.record, seen.version)
     except Conflict:
         raise InvalidRequest(lives) from None
-    if not is_removed and seen.record.host:  # a member's: its name is free for the next one
-        with suppress(Conflict):
-            await streams.put(key, replace(seen.record, is_up=False), expect=seen.version)
-    elif not is_removed:
-        raise InvalidRequest(
-            "a bucket keeps the node's record: the node is no longer shown after a day"
-        )
 
 
 async def _watch(desk: Desk, node: str) -> NodeInfo:

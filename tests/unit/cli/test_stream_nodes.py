@@ -18,11 +18,11 @@ from woodpecker.streaming.metadata.store import StreamRecords
 NOWHERE = "127.0.0.1:1"
 
 
-def _register(store: str, node: str, *, is_up: bool) -> None:
+def _register(store: str, node: str, *, is_up: bool, host: str = "") -> None:
     async def main() -> None:
         async with wp.connect(store) as client:
             records = StreamRecords(client.environment.catalog.store, SystemRuntime())
-            record = NodeRecord(node=node, incarnation="a", address=NOWHERE, is_up=is_up)
+            record = NodeRecord(node=node, incarnation="a", address=NOWHERE, is_up=is_up, host=host)
             await records.change(NODES.key(node), lambda _: record)
 
     asyncio.run(main())
@@ -67,3 +67,19 @@ def test_one_that_only_cannot_be_reached_is_not(cli: Cli, monkeypatch: pytest.Mo
         assert f"is running at {NOWHERE}" in cli.fails(3, "node", "forget", "s1")
     monkeypatch.setattr(stream_nodes, "SILENCE_MS", 10.0)
     cli.ok("node", "forget", "s1")
+
+
+@pytest.mark.parametrize("host", ["", "machine/1"])
+def test_a_store_that_removes_no_records_forgets_too(cli: Cli, monkeypatch, host: str) -> None:
+    """A bucket has no conditional removal."""
+
+    async def cannot(*_, **__) -> bool:
+        return False
+
+    monkeypatch.setattr(StreamRecords, "remove", cannot)
+    _register(cli.store, "s1", is_up=False, host=host)
+    cli.ok("node", "forget", "s1")
+    assert cli.json("node", "list") == []
+    assert "no node 's1'" in cli.fails(4, "node", "forget", "s1")
+    _register(cli.store, "s1", is_up=False, host=host)
+    assert [node["node"] for node in cli.json("node", "list")] == ["s1"]

@@ -27,6 +27,7 @@ from woodpecker.streaming.core.quotas import Use, together
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
+from woodpecker.streaming.metadata.node_session import forget_node
 
 LOOK_MS = 1_000.0
 FIRST_WORD_S = 2.0  # a node that is asked answers within
@@ -54,7 +55,6 @@ class Membership:
         self._refuses = means.refuses
         self._on_change = on_change
         self._gone_ms: dict[str, float] = {}  # since when, by name
-        self._forgotten: dict[str, str] = {}  # names with the versions of their records
         self._links = Jobs(means.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
@@ -96,7 +96,7 @@ class Membership:
         seen = {
             name: (item.record, item.version)
             for name, item in stored.items()
-            if self._forgotten.get(name) != item.version
+            if not item.record.is_forgotten
         }
         before = self.fleet
         self.fleet = fleet.looked_at(
@@ -131,10 +131,8 @@ class Membership:
         node = self.fleet.nodes.get(name)
         if node is None:
             return
-        version = node.sighting.version
         with suppress(Conflict):
-            if not await self._records.remove(NODES.key(name), expect=version):
-                self._forgotten[name] = version  # a bucket removes nothing: no more shown
+            await forget_node(self._records, node.record, node.sighting.version)
             _log.info("node %s has been gone for a day: its record is removed", name)
 
     # --- what others ask ---

@@ -94,7 +94,7 @@ class Operations:
 
     async def _change(self, node: str, make: Callable[[NodeRecord], NodeRecord]) -> None:
         def decide(before: NodeRecord | None) -> NodeRecord:
-            if before is None:
+            if before is None or before.is_forgotten:
                 raise _refused(Class.NOT_FOUND, f"no node {node!r} has ever registered")
             return make(before)
 

@@ -59,6 +59,11 @@ class NodeRecord:
     host: str = ""
     ttl_ms: int = 0
 
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether the record only remains because its store cannot remove it. It then has no address."""
+        return not (self.is_up or self.address)
+
 
 class Assignment(StrEnum):
     """State of a pchannel in its record."""

@@ -115,3 +115,14 @@ class NodeSession:
     async def abandon(self) -> None:
         """End the beats without a word, as a crash would."""
         await self._hold.stop()
+
+
+async def forget_node(records: StreamRecords, record: NodeRecord, version: str) -> None:
+    """Remove a node's record, or mark it as forgotten in a store that has no conditional removal.
+
+    Raises: Conflict: the record was written after ``version``. OutcomeUnknown, Unavailable.
+    """
+    key = NODES.key(record.node)
+    if not await records.remove(key, expect=version):
+        gone = replace(record, is_up=False, address="", draining=False, frozen=False)
+        await records.put(key, gone, expect=version)

@@ -9,6 +9,7 @@ from tests.unit.streaming.coordinator.test_assigning import running
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator import membership
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import Drain, Freeze
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -49,6 +50,12 @@ async def test_where_nothing_is_removed_it_is_not_shown(monkeypatch: pytest.Monk
     await world.nodes.pop("n1").kill()
     await world.sleep(90)
     assert await known(world) == {"n2", "n3"}
-    await world.ask(Drain(node="n1"))
+    assert (await world.records.all(NODES))["n1"].record.is_forgotten, (
+        "the next leader must know too"
+    )
+    with pytest.raises(Refused, match="no node 'n1'"):
+        await world.ask(Drain(node="n1"))
+    await world.node("n1")
+    await world.sleep(5)
     assert await known(world) == {"n1", "n2", "n3"}
     await world.stop()
