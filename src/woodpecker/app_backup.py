@@ -15,8 +15,9 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,8 +26,10 @@ from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, exported_objects
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
+from woodpecker.core.ids import Kind
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.election import NOBODY
 from woodpecker.streaming.core.records import (
@@ -46,6 +49,8 @@ COPY_TRIES = 3
 Values = Mapping[str, bytes]  # records of the service, by key
 Told = Callable[[str, ExportReport], None]
 R = TypeVar("R")
+
+_log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,6 +157,7 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
         backup.checkpoints,
         [one.vcid for one in _all(backup.records, codec.VCHANNELS) if one.state != Life.DELETED],
     )
+    await _do_without_journals(client, [logs[record.log] for record in pchannels])
     for key, value in backup.records.items():
         await env.catalog.store.put(key, _for_new_store(key, value, logs), expect=None)
     if broken:
@@ -160,6 +166,23 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
             f"another backup for them: {'; '.join(map(str, broken))}",
             where=broken[0].where,
         )
+
+
+async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
+    """Take pchannels out of mode quorum if the new store has no journals: they would serve nothing."""
+    env = client.environment
+    waiting = [
+        log for log in logs if (await env.catalog.read(log.name)).options.mode is Kind.QUORUM
+    ]
+    if not waiting or await NodeRecords(env.catalog.store, env.runtime).all():
+        return
+    mode = env.places.default_kind if env.url.startswith("file:") else Kind.OBJECT
+    for log in waiting:
+        await log.alter(mode=str(mode))
+    _log.warning(
+        "the channels were in mode quorum, but this store has no journals yet, so they write to the store "
+        "directly. Once three members run with --dir, switch back with `woodpecker cluster mode quorum`"
+    )
 
 
 # --- records of the service ---

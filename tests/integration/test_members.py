@@ -194,7 +194,7 @@ async def test_flags_that_do_not_go_together(cluster, words, said) -> None:
     assert said in await cluster.shell("up", *words, code=3)
 
 
-async def test_status_tells_a_store_without_its_journals_what_to_do(cluster) -> None:
+async def test_a_store_that_is_restored_without_its_journals_serves(cluster) -> None:
     await cluster.start()
     await cluster.shell("channel", "create", "orders")
     await cluster.shell("cluster", "mode", "quorum", "--yes")
@@ -206,6 +206,4 @@ async def test_status_tells_a_store_without_its_journals_what_to_do(cluster) -> 
     await cluster.shell("restore", backup)
     cluster.members.append(cluster.member(4))
     await cluster.members[-1].start()
-    assert "woodpecker cluster mode object" in await cluster.shell("status")
-    await cluster.shell("cluster", "mode", "object")
     assert await cluster.shell("consume", "orders") == "paid\n"

@@ -8,11 +8,13 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.unit.streaming.node.kit import LOG, VCID, Cluster, P, one_node, produce
+from tests.unit.streaming.node.kit import LOG, VCID, Cluster, P, a_cluster, one_node, produce
 
 import woodpecker as wp
 from woodpecker import app_backup
 from woodpecker.client import export
+from woodpecker.core.membership import NodeRecord
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS
 from woodpecker.streaming.core.groups import Committed
@@ -243,3 +245,21 @@ async def test_a_log_is_not_left_out_because_one_of_its_objects_vanished(tmp_pat
         monkeypatch.setattr(store, "get", deleted_first)
         await app_backup.back_up(site.client, tmp_path, lambda *_: None)
     assert json.loads((tmp_path / "backup.json").read_text())["logs"] == [LOG]
+
+
+@pytest.mark.parametrize(("has_journals", "mode"), [(False, "object"), (True, "quorum")])
+@on_virtual_time
+async def test_channels_of_mode_quorum_do_not_wait_for_journals_that_are_not_there(
+    tmp_path, caplog, has_journals, mode
+):
+    async with a_cluster() as cluster:
+        await cluster.log.alter(mode="quorum")
+        await back_up(cluster, tmp_path)
+    site = Cluster().site()
+    await site.client.open()
+    if has_journals:
+        journal = NodeRecord(node="n1", boot=1, token="t", incarnation="i", address="127.0.0.1:1")
+        await NodeRecords(site.store, site.runtime).put(journal, expect=None)
+    await app_backup.restore(site.client, tmp_path, lambda *_: None)
+    assert (await site.env.catalog.read(LOG)).options.mode == mode
+    assert ("woodpecker cluster mode quorum" in caplog.text) != has_journals
