@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from pathlib import Path
 
@@ -10,13 +11,19 @@ from woodpecker.app import connect
 from woodpecker.bench import sink
 from woodpecker.bench.machine import now
 from woodpecker.bench.payloads import Payloads
+from woodpecker.bench.processes import METADATA
+from woodpecker.client.client import Client
 from woodpecker.errors import Overloaded
+
+
+def _connect(url: str) -> Client:
+    return connect(url, metadata=os.environ.get(METADATA) or None, background=False)
 
 
 async def follow(url: str, log: str, count: int) -> None:
     """Print when each of ``count`` entries came, at the end."""
     arrivals: list[tuple[int, float]] = []
-    async with connect(url, background=False) as client:
+    async with _connect(url) as client:
         print("ready", flush=True)
         async for batch in (await client.open_log(log)).read_batches(follow=True):
             moment = now()
@@ -28,7 +35,7 @@ async def follow(url: str, log: str, count: int) -> None:
 
 async def write(url: str, log: str, volume_bytes: int, size: int, in_flight: int) -> None:
     """Write durably, say so, and wait to be killed."""
-    async with connect(url, background=False) as client:
+    async with _connect(url) as client:
         handle = await client.create_log(
             log, segment_max_bytes=16 << 30, segment_max_blocks=1_000_000
         )

@@ -21,6 +21,7 @@ HOST = "127.0.0.1"
 START_TRIES, TRY_S = 1200, 0.05
 STOP_TIMEOUT_S = 10.0
 TAIL_BYTES = 1500
+METADATA = "BENCH_METADATA"  # a variable, because the URL may contain a password
 
 
 def child_environment() -> dict[str, str]:
@@ -36,11 +37,13 @@ def end_with_parent() -> None:
 
 
 @asynccontextmanager
-async def child(*args: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def child(
+    *args: str, metadata: str | None = None
+) -> AsyncIterator[asyncio.subprocess.Process]:
     """``bench.child`` with ``args``, once it is ready; killed at the end."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "woodpecker.bench.child", *args,
-        stdout=asyncio.subprocess.PIPE, env=child_environment(),
+        stdout=asyncio.subprocess.PIPE, env={**child_environment(), METADATA: metadata or ""},
         limit=LINE_LIMIT_BYTES, preexec_fn=end_with_parent,
     )  # fmt: skip
     try:

@@ -69,7 +69,9 @@ async def _follow_here(
 async def _follow_there(
     target: Target, log: Log, wanted: TailPlan
 ) -> tuple[dict[int, float], dict[int, float]]:
-    async with child("follow", target.url, log.name, str(wanted.count + 1)) as process:
+    async with child(
+        "follow", target.url, log.name, str(wanted.count + 1), metadata=target.metadata
+    ) as process:
         assert process.stdout is not None
         acknowledged = await _append(log, wanted)
         text = await process.stdout.read()

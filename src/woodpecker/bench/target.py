@@ -34,6 +34,7 @@ class Target:
     Attributes:
         directory: where it lies on this machine; None for a bucket.
         storage: URL of a bucket that gets the segments while metadata stays in the directory, else None.
+        metadata: URL of the scratch metadata store, if it is not the store's own.
         nodes: LogStore nodes that run for this store; logs are of kind quorum then.
     """
 
@@ -41,6 +42,7 @@ class Target:
         self.url = url
         self.directory = directory
         self.storage = storage
+        self.metadata: str | None = None
         self.nodes: Nodes | None = None
         self.settings: StoreSettings = parse_store_url(storage or url)
         self.requests = Requests()
@@ -58,7 +60,7 @@ class Target:
     def connect(self, *, background: bool = True) -> Client:
         """A client of the scratch store, not open yet."""
         observer = self.requests if self.counts_requests else SILENT
-        return connect(self.url, background=background, observer=observer)
+        return connect(self.url, metadata=self.metadata, background=background, observer=observer)
 
     async def create_log(self, client: Client, name: str, *, may_roll: bool = True) -> Log:
         """A new log that keeps its segments where they are to be measured.
@@ -81,6 +83,9 @@ class Target:
         """Delete everything the run has written, as far as the store can."""
         if self.directory is not None:
             shutil.rmtree(self.directory, ignore_errors=True)
+        if self.metadata is not None:
+            with suppress(WoodpeckerError):  # the run has failed with the same error
+                await _remove_metadata(self.metadata)
         if self.settings.scheme == "file":
             return
         objects = CloudObjectStore(self.settings, SystemRuntime())
@@ -92,14 +97,17 @@ class Target:
 
 @asynccontextmanager
 async def open_target(
-    url: str, storage: str | None = None, *, nodes: int = 0
+    url: str, storage: str | None = None, *, nodes: int = 0, metadata: str | None = None
 ) -> AsyncIterator[Target]:
     """A scratch store below ``url``, with LogStore nodes if wanted.
 
+    Its records are kept below ``metadata`` if that is given.
     Raises: InvalidRequest: not a directory or bucket; nodes elsewhere than on a directory.
     """
     target = make_target(url, storage)
     try:
+        if metadata is not None:
+            target.metadata = _below(metadata, _scratch_name())
         if not nodes:
             yield target
         elif target.directory is None or storage is not None:
@@ -114,7 +122,7 @@ async def open_target(
 
 def make_target(url: str, storage: str | None = None) -> Target:
     """Name a scratch store below ``url``, its segments below ``storage`` if that is given."""
-    name = f"bench-{secrets.token_hex(4)}"
+    name = _scratch_name()
     if "://" not in url or url.startswith("file://"):
         base = (
             Path(parse_store_url(url).path) if "://" in url else Path(url).expanduser().absolute()
@@ -126,6 +134,25 @@ def make_target(url: str, storage: str | None = None) -> Target:
     if url.startswith(("memory:", "wp:")):
         raise InvalidRequest(f"bench measures directories and buckets, not {url}")
     return Target(_below(url, name), None)
+
+
+async def _remove_metadata(url: str) -> None:
+    if url.startswith("file:"):
+        shutil.rmtree(parse_store_url(url).path, ignore_errors=True)
+    elif url.startswith("etcd:"):
+        from woodpecker.metadata.etcd_url import open_etcd  # noqa: PLC0415  an extra
+
+        store = open_etcd(url, SystemRuntime(), os.environ)
+        try:
+            while page := await store.list(""):
+                for record in page:
+                    await store.remove(record.key, expect=record.version)
+        finally:
+            await store.close()
+
+
+def _scratch_name() -> str:
+    return f"bench-{secrets.token_hex(4)}"
 
 
 def _below(url: str, name: str) -> str:

@@ -10,7 +10,15 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from woodpecker.cli.bench_run import Run, measure, measuring, read_file, say, write_file
+from woodpecker.cli.bench_run import (
+    Run,
+    measure,
+    measuring,
+    metadata_for,
+    read_file,
+    say,
+    write_file,
+)
 from woodpecker.cli.commands import Group
 from woodpecker.errors import InvalidRequest
 
@@ -321,6 +329,7 @@ def profile(
 
 @app.command("guard")
 def guard(
+    ctx: typer.Context,
     baseline: Annotated[
         Path, typer.Option(metavar="FILE", help="ratios of an earlier run, made with --update")
     ],
@@ -334,6 +343,7 @@ def guard(
     from woodpecker.bench.machine import interpreter_build, load_average
     from woodpecker.bench.report import Report, from_json, to_json
 
+    metadata_for(ctx)
     load = load_average()
     with ExitStack() as stack:
         base = store or stack.enter_context(TemporaryDirectory(prefix="woodpecker-guard-"))

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 PRICES = RequestPrices()
 STDOUT = Path("-")
+# The others start servers, or set up stores of their own.
+WITH_METADATA = ("append", "read", "tail", "mixed", "open", "many-logs")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +107,22 @@ def measure(run: Run, work: Work) -> Report:
     return report
 
 
+def metadata_for(ctx: typer.Context, *, nodes: int | None = None) -> str | None:
+    """The metadata store that this measurement uses. Raises: InvalidRequest: a flag cannot be applied."""
+    session: Session = ctx.obj
+    if session.flags.get("buffer") is not None:
+        raise InvalidRequest(
+            "bench does not take --buffer: measure that directory with --store DIR"
+        )
+    if ctx.info_name in WITH_METADATA and nodes is None:
+        return session.config.text("metadata")
+    if session.flags.get("metadata") is not None:
+        raise InvalidRequest(
+            f"--metadata applies only to bench {', '.join(WITH_METADATA)}, without --nodes: leave it out"
+        )
+    return None
+
+
 def read_file(path: Path) -> str:
     """A report written before. Raises: InvalidRequest."""
     try:
@@ -143,18 +161,21 @@ async def _report(run: Run, work: Work) -> Report:
 
     session: Session = run.ctx.obj
     session.writable()
+    metadata = metadata_for(run.ctx, nodes=run.nodes)
     load = load_average()
     async with AsyncExitStack() as stack:
         if run.server is not None:
             place = await stack.enter_async_context(started(run.server))
         else:
             place = Place(run.store or session.store)
-        scratch = open_target(place.store, place.storage, nodes=run.nodes or 0)
+        scratch = open_target(place.store, place.storage, nodes=run.nodes or 0, metadata=metadata)
         target = await stack.enter_async_context(scratch)
         rows = priced(await work(target, say), run.prices)
     store = run.server or target.settings.public_url
     if run.nodes is not None:
         store = f"{run.nodes} nodes in {store}"
+    if metadata is not None:
+        store += f", metadata in {'etcd' if metadata.startswith('etcd:') else 'SQLite'}"
     command = str(run.ctx.info_name)
     return Report(
         command=command,

@@ -1,0 +1,44 @@
+"""``bench`` keeps its metadata where ``--metadata`` says, or refuses the option by name."""
+
+from __future__ import annotations
+
+import pytest
+from tests.unit.cli.kit import Cli
+
+from woodpecker.bench.target import Target
+
+
+def test_both_processes_of_a_run_use_a_scratch_place_below_the_metadata(tmp_path, monkeypatch):
+    found, remove = [], Target.remove
+
+    async def look_then_remove(self):
+        found.extend(
+            path.relative_to(tmp_path).parts[0] for path in tmp_path.rglob("metadata.sqlite")
+        )
+        await remove(self)
+
+    monkeypatch.setattr(Target, "remove", look_then_remove)
+    metadata = tmp_path / "metadata"
+    Cli(str(tmp_path / "store")).ok(
+        "--metadata", metadata.as_uri(), "bench", "tail", "--count", "3"
+    )
+    assert found == ["metadata"]
+    assert list(metadata.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("flag", "words"),
+    [
+        ("--metadata", ["append", "--nodes", "3"]),
+        ("--metadata", ["stream"]),
+        ("--metadata", ["guard", "--baseline", "none.json"]),
+        ("--buffer", ["append"]),
+    ],
+)
+def test_an_option_that_cannot_be_applied_is_refused(tmp_path, monkeypatch, flag, words):
+    # Without the refusal a whole benchmark would run, for minutes.
+    for start in ("target.make_target", "machine.load_average"):
+        monkeypatch.setattr(
+            f"woodpecker.bench.{start}", lambda *_: pytest.fail("it was not refused")
+        )
+    assert flag in Cli(str(tmp_path / "store")).fails(3, flag, tmp_path.as_uri(), "bench", *words)
