@@ -7,6 +7,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -33,10 +34,9 @@ def client_context(access: Access) -> ssl.SSLContext | None:
     """
     if not access.has_tls:
         return None
-    context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH)
-    if access.tls_ca is not None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    return _filled(context, access)
+    if access.tls_ca is None:
+        return _filled(ssl.create_default_context(ssl.Purpose.SERVER_AUTH), access)
+    return _filled(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), access)
 
 
 def server_context(access: Access) -> ssl.SSLContext | None:
@@ -113,10 +113,13 @@ async def why_refused(host: str, port: int, access: Access) -> str:
     the client has taken the handshake for done.
     """
     reader = writer = None
+    # A dead member is redialled every second or so, and reading certificates would stall the event loop.
+    files = access.tls_ca, access.tls_cert, access.tls_key
+    context = await asyncio.to_thread(_probing_context, files, state_of(access))
     try:
         async with asyncio.timeout(LOOK_S):
             reader, writer = await asyncio.open_connection(
-                host, port, ssl=_context_for(access), server_hostname=host
+                host, port, ssl=context, server_hostname=host
             )
             if await reader.read(1):
                 return ""
@@ -158,8 +161,12 @@ async def speaks_tls(host: str, port: int) -> bool:
     return True
 
 
-def _context_for(access: Access) -> ssl.SSLContext | None:
-    context = client_context(access)
+@lru_cache(maxsize=8)
+def _probing_context(
+    files: tuple[Path | None, Path | None, Path | None], _state: tuple[object, ...]
+) -> ssl.SSLContext | None:
+    """Built once for each state of the files."""
+    context = client_context(Access(tls_ca=files[0], tls_cert=files[1], tls_key=files[2]))
     if context is not None:
         context.set_alpn_protocols(["h2"])  # gRPC insists; LogStore nodes do not look
     return context
