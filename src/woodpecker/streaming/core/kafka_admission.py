@@ -44,13 +44,15 @@ def judge_records(
     pressure: Pressure,
     held_back: tuple[int, int] | None = None,
     ahead_max_ms: int = AHEAD_MS,
+    wall_us: int = 0,
 ) -> Records | Again | Refuse:
     """Write it (what is given back), or answer it.
 
     Args:
         held_back: (epoch, sequence) of the first batch of this producer that was refused for the moment on the
             same connection.
-        ahead_max_ms: how far a record's time may be ahead of the tick.
+        ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is later.
+            Ticks lag behind the wall clock for some seconds after it has jumped.
     """
     if records.producer >= 0:
         found = _session(fold, vcid, records, tick, held_back)
@@ -60,7 +62,7 @@ def judge_records(
             return Refuse(refusal=found, rests_on=fold.next_seq)
     refused = (
         _channel(fold, vcid)
-        or _malformed(records, tick, ahead_max_ms)
+        or _malformed(records, max(tick, wall_us), ahead_max_ms)
         or _pressed(records, pressure)
     )
     return records if refused is None else Refuse(refusal=refused, rests_on=fold.next_seq)
@@ -108,11 +110,11 @@ def _channel(fold: Fold, vcid: int) -> Refusal | None:
     return None
 
 
-def _malformed(records: Records, tick: int, ahead_max_ms: int) -> Refusal | None:
+def _malformed(records: Records, now_us: int, ahead_max_ms: int) -> Refusal | None:
     if records.size_bytes > BATCH_MAX_BYTES:
         text = f"a batch of {records.size_bytes} bytes; allowed are {BATCH_MAX_BYTES}"
         return Refusal(kind=Class.INVALID, message=text, reason=TOO_LARGE)
-    ahead_ms = records.newest_ms - tick // 1000
+    ahead_ms = records.newest_ms - now_us // 1000
     if ahead_ms > ahead_max_ms:
         text = (
             f"a record's time is {ahead_ms} ms ahead of this node's clock, and the topic's "

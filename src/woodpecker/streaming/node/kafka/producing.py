@@ -100,6 +100,7 @@ class Producing:
             pressure=life.tools.quotas.pressure(line.fold, sent.vcid, life.pressure, rate=False),
             held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
             ahead_max_ms=sent.ahead_max_ms,
+            wall_us=life.runtime.now_us(),
         )
         match judged:
             case Again(offset=offset):
