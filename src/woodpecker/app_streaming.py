@@ -13,7 +13,7 @@ from woodpecker.keyring import Keyring
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
-from woodpecker.streaming.codec.records import COORDINATOR, NODES
+from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -106,6 +106,26 @@ async def addresses_of(store: Client) -> list[str]:
             "and nodes"
         )
     return list(dict.fromkeys(found))
+
+
+async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
+    """Where Kafka's clients reach each member that is on record as running, by the member's own address.
+
+    In a copy of a store these may be members of the original: see ``store_proof.of_other_stores``.
+    """
+    env = store.environment
+    records = StreamRecords(env.catalog.store, env.runtime)
+    known = (await records.load(KAFKA_BROKERS)).record
+    if known is None:
+        return {}
+    nodes = {
+        name: one.record for name, one in (await records.all(NODES)).items() if one.record.is_up
+    }
+    return {
+        nodes[broker.node].address: [(host, port) for _, host, port in broker.addresses]
+        for broker in known.brokers
+        if broker.node in nodes and broker.addresses
+    }
 
 
 def access_of(store: Client) -> AccessRecords:

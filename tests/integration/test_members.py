@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from tests.integration.cluster_kit import clean_env, command
 from tests.integration.streaming_kit import Sender, judge, payloads
+from tests.unit.cli.kit import Cli
 
 from woodpecker.app_streaming import connect
 from woodpecker.errors import WoodpeckerError
@@ -152,9 +153,18 @@ async def test_a_copied_store_is_another_cluster(cluster) -> None:
     for words in ("produce orders", "channel delete orders --yes", "group list"):
         argv = ("--store", str(copy.data_dir / "store"), *words.split())
         assert b"has another store" in await asyncio.to_thread(command, *argv, code=3, stdin=b"x\n")
+    copy.argv += ["--kafka", "127.0.0.1:0"]
+    original, copied = Cli(cluster.store), Cli(str(copy.data_dir / "store"))
+    assert not any(one["answers"] for one in await asyncio.to_thread(copied.json, "node", "list"))
     try:
         await copy.start()
         await sender.more(200)
+        # Once the copy has its own leader, its brokers must not follow the original's map.
+        reset = ("group", "reset", "billing", "orders", "latest")
+        async with asyncio.timeout(90):
+            while (await asyncio.to_thread(copied, *reset)).exit_code:
+                await asyncio.sleep(0.5)
+        assert await asyncio.to_thread(original.json, "group", "list") == []
     finally:
         await copy.stop()
         shutil.rmtree(copy.disk, ignore_errors=True)

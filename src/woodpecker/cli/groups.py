@@ -182,18 +182,24 @@ async def _logins(session: Session) -> list[Login]:
 
 async def _on_record(session: Session) -> list[tuple[str, int]]:
     """Raises: Unavailable: Kafka's clients were never served. InvalidRequest: the store is a copy."""
+    from woodpecker.app_streaming import kafka_addresses, make_dialer
     from woodpecker.cli.stream_session import way_from_store
     from woodpecker.errors import Unavailable
-    from woodpecker.streaming.codec.records import KAFKA_BROKERS
-    from woodpecker.streaming.metadata.store import StreamRecords
+    from woodpecker.streaming.store_proof import of_other_stores
 
     async with session.connect(reads=True) as store:
         env = store.environment
-        known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
-        if known is not None:
-            await way_from_store(store, session.access)  # a copy names the original's brokers
-    brokers = () if known is None else known.brokers
-    found = [(host, port) for broker in brokers for _, host, port in broker.addresses]
+        members = await kafka_addresses(store)
+        if members:
+            # A copy of a store names the original's members, even once it has members of its own.
+            _, access = await way_from_store(store, session.access)
+            dialer = make_dialer(env.runtime, access)
+            try:
+                for address in await of_other_stores(dialer, env.catalog.store, members):
+                    del members[address]
+            finally:
+                await dialer.close()
+    found = [address for addresses in members.values() for address in addresses]
     if not found:
         raise Unavailable(
             f"Kafka's clients are not served on {session.store}: see `woodpecker up --kafka`"

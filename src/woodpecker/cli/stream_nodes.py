@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.cli.cluster import node_state
@@ -48,9 +48,20 @@ async def pchannels(client: Client) -> list[PchannelRecord]:
 
 async def facts(session: Session, client: Client, found: list[NodeRecord]) -> list[dict[str, Any]]:
     """What is known of each, and whether it answers now."""
+    from woodpecker.streaming.store_proof import of_other_stores
+
     dialer = await _dialer(session, client) if found else None
     try:
-        return list(await asyncio.gather(*(_facts(record, dialer) for record in found)))
+        known = await asyncio.gather(*(_facts(record, dialer) for record in found))
+        if dialer is None:
+            return known
+        # In a copy of a store, those who answer may be the original's members: here they are gone.
+        answering = [each["address"] for each in known if each["answers"]]
+        others = await of_other_stores(dialer, client.environment.catalog.store, answering)
+        return [
+            await _facts(replace(record, is_up=False), dialer) if record.address in others else each
+            for record, each in zip(found, known, strict=True)
+        ]
     finally:
         if dialer is not None:
             await dialer.close()

@@ -101,6 +101,7 @@ class KafkaRole:
         """Listen and serve. Raises: Unavailable: an address is in use. InvalidRequest: the extra is missing."""
         settings, parts, runtime = self._settings, process.parts, process.runtime
         if not self._may_serve():
+            await self._streaming.withdraw_from_kafka(process)
             return
         make_context = server_context if settings.asks_certificates else _without_certificates
         server = KafkaServer(runtime, tls=lasting_context(settings.access, make_context))
@@ -111,6 +112,7 @@ class KafkaRole:
             if settings.listeners is not None:
                 raise
             _log.warning("Kafka's clients are not served: %s", error)
+            await self._streaming.withdraw_from_kafka(process)
             return
         self._server = server
         member = self._streaming.member
@@ -121,7 +123,7 @@ class KafkaRole:
         env.routing.start()
         parts.push_async_callback(env.dialer.close)
         parts.push_async_callback(env.routing.close)
-        brokers = BrokerList(records, env, member.node.node)
+        brokers = BrokerList(records, env, member.node.node, self._streaming.of_other_stores)
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()
         parts.push_async_callback(brokers.close)

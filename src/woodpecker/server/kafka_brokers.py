@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
@@ -29,13 +29,21 @@ _log = logging.getLogger("woodpecker.kafka")
 class BrokerList:
     """See the module; ``kafka.tools.Brokers``. ``register``, then ``start``, and ``close``. One event loop."""
 
-    def __init__(self, records: StreamRecords, env: Environment, node: str) -> None:
+    def __init__(
+        self,
+        records: StreamRecords,
+        env: Environment,
+        node: str,
+        of_other_stores: Callable[[Sequence[str]], Awaitable[set[str]]],
+    ) -> None:
+        self._of_other_stores = of_other_stores
         self._records = records
         self._env = env
         self._node = node
         self._ears = Ears(records, env.dialer, here="")
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
+        self._has_other_store: dict[str, bool] = {}  # by the incarnation of a member
         self._looked_ms = float("-inf")
         self._wanted = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -104,8 +112,26 @@ class BrokerList:
 
     async def _look(self) -> None:
         state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")
-        self._alive = {node.node for node in state.nodes if node.is_alive} | {self._node}
+        alive = [node for node in state.nodes if node.is_alive and node.node != self._node]
+        # A copy of a store names the original's members, and clients must not be sent there.
+        known = self._has_other_store
+        new = [node.address for node in alive if node.incarnation not in known]
+        others = await self._of_other_stores(new)
+        self._has_other_store = known = {
+            node.incarnation: known.get(node.incarnation, node.address in others) for node in alive
+        }
+        self._alive = {node.node for node in alive if not known[node.incarnation]} | {self._node}
         self._known = (await self._records.load(KAFKA_BROKERS)).record or self._known
+
+
+async def withdraw(records: StreamRecords, node: str) -> None:
+    """Take back the addresses that an earlier process of this name left. Raises: Unavailable, OutcomeUnknown."""
+    seen = await records.load(KAFKA_BROKERS)
+    known = seen.record
+    if known is not None and any(one.node == node and one.addresses for one in known.brokers):
+        await records.change(
+            KAFKA_BROKERS, lambda now: with_broker(now or known, node, ()), seen=seen
+        )
 
 
 def with_broker(

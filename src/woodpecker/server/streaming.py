@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +16,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.keyring import Keyring
+from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server import process
@@ -26,6 +27,7 @@ from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.joining import Joining, host_id, refusing
 from woodpecker.server.kafka import KafkaRole, KafkaSettings, make_kafka_settings, near
+from woodpecker.server.kafka_brokers import withdraw
 from woodpecker.server.memory import available_bytes, streaming_within
 from woodpecker.server.process import ProcessBase, is_on
 from woodpecker.server.streaming_pages import StreamCollector, pchannels_of, status_of
@@ -34,9 +36,11 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.coordinator.means import never
 from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.standalone import settings_for
+from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.nearby import NearbyDialer
 
@@ -183,6 +187,8 @@ class StreamingRole:
         self._address = ""
         self._keyring = Keyring()
         self._ready: Ready | None = None
+        self._metadata: MetadataStore | None = None
+        self._far: NearbyDialer | None = None
         self.member: Member | None = None
 
     async def start(self, process: process.Process[Any]) -> None:
@@ -197,7 +203,8 @@ class StreamingRole:
         store = await process.store()
         address = self._address = settings.advertise or listening.address
         keyring = self._keyring = await keyring_of(process, settings.access)
-        dialer = self._dialer(address)
+        self._metadata = store.environment.catalog.store
+        dialer = self._far = self._dialer(address)
         parts.push_async_callback(dialer.close)
         if settings.stream is None:
             joining = Joining(store, dialer, host=host_id())
@@ -220,6 +227,8 @@ class StreamingRole:
         await listening.start(member.services, _direct_port(settings))
         parts.push_async_callback(member.stop)
         await process.patiently(member.start)
+        if settings.kafka is None:
+            await self.withdraw_from_kafka(process)
         if member.node is not None:
             watching = runtime.spawn(self._watch(member.node, process), "watch the name")
             parts.callback(watching.cancel)
@@ -236,6 +245,12 @@ class StreamingRole:
             store=url,
             pid=os.getpid(),
         )
+
+    async def withdraw_from_kafka(self, process: process.Process[Any]) -> None:
+        """For a process that serves no Kafka clients: addresses on record under its name are not its own."""
+        store = (await process.store()).environment.catalog.store
+        records = StreamRecords(store, process.runtime)
+        await process.patiently(lambda: withdraw(records, self._settings.roles.node))
 
     def be(self, roles: Roles) -> None:
         """What it is was not known before the start of the process; to be called before this role's."""
@@ -263,13 +278,13 @@ class StreamingRole:
         """A client of the whole service, whoever serves what; not open yet. Raises: Unavailable: it starts."""
         if self.member is None:
             raise Unavailable("this process starts: try again")
-        dialer, addresses = self._dialer("console"), [self._address]
+        dialer, addresses = self._proven_dialer("console"), [self._address]
         return StreamingClient(dialer, addresses, timeout_s=CONSOLE_TIMEOUT_S, name="console")
 
     def environment(self, name: str) -> Environment:
         """What a client's parts in this process share; it reaches all members. Start and close its routing."""
         assert self._network is not None, "start it first"
-        runtime, dialer = self._network.runtime, self._dialer(name)
+        runtime, dialer = self._network.runtime, self._proven_dialer(name)
         return Environment(
             runtime=runtime,
             dialer=dialer,
@@ -277,6 +292,20 @@ class StreamingRole:
             settings=self._settings.stream or DEFAULTS,
             timeout_ms=int(TIMEOUT_S * 1000),
             name=name,
+        )
+
+    async def of_other_stores(self, addresses: Sequence[str]) -> set[str]:
+        """Those of ``addresses`` where a member of another store answers. Raises: Unavailable."""
+        assert self._far is not None, "start it first"
+        assert self._metadata is not None
+        return await of_other_stores(self._far, self._metadata, addresses)
+
+    def _proven_dialer(self, name: str) -> ProvenDialer:
+        """On a copy of a store, the first map names the original's members. They must not be followed."""
+        assert self._network is not None
+        assert self._metadata is not None
+        return ProvenDialer(
+            self._dialer(name), self._metadata, self._network.runtime, self._address
         )
 
     def _dialer(self, name: str) -> NearbyDialer:

@@ -9,7 +9,7 @@ stream or call has failed, for another process may be there since.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
 from woodpecker.core.proofs import Proof
@@ -53,6 +53,23 @@ async def refuse_copy(dialer: Dialer, store: MetadataStore, addresses: Sequence[
             f"the service at {address} has another store, of which this one may be a copy; nothing was done: "
             "name that store, or start `woodpecker up` on this one"
         )
+
+
+async def of_other_stores(
+    dialer: Dialer, store: MetadataStore, addresses: Iterable[str]
+) -> set[str]:
+    """Those of ``addresses`` where a process has another store; see ``refuse_copy``. Raises: Unavailable."""
+
+    async def is_other(address: str) -> bool:
+        try:
+            proven = await dialer.endpoint(address).call(Prove(), timeout_ms=COMMAND_TIMEOUT_MS)
+        except Refused:
+            return False
+        return not await is_same_store(store, Proof(process=proven.process, token=proven.token))
+
+    asked = list(addresses)
+    answers = await asyncio.gather(*map(is_other, asked))
+    return {address for address, answer in zip(asked, answers, strict=True) if answer}
 
 
 class ProvenDialer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from woodpecker.app_streaming import access_of
+from woodpecker.app_streaming import access_of, kafka_addresses, make_dialer
 from woodpecker.errors import Unavailable
 from woodpecker.keyring import Keyring
 from woodpecker.rpc.tls import client_context
@@ -12,13 +12,13 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.gate import visiting_user
 from woodpecker.server.console.sight import Sight
-from woodpecker.streaming.codec.records import KAFKA_BROKERS
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.store_proof import of_other_stores
 
 if TYPE_CHECKING:
     from woodpecker.kafka.group_admin import GroupAdmin
 
 SHARED_MS = 2_000.0
+PROVEN_MS = 60_000.0
 
 
 async def list_groups(sight: Sight, _: Asked) -> answers.Groups:
@@ -32,11 +32,8 @@ async def admin_of(sight: Sight) -> GroupAdmin | None:
     It has the visitor's permissions, so the brokers decide here what they decide for the user's own clients.
     """
     store = await sight.store()
-    env = store.environment
-    known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
-    brokers = () if known is None else known.brokers
-    addresses = [(host, port) for broker in brokers for _, host, port in broker.addresses]
-    if not addresses:
+    members = await kafka_addresses(store)
+    if not members:
         return None
     try:
         from woodpecker.kafka.client import logins_of  # noqa: PLC0415  an extra
@@ -45,6 +42,19 @@ async def admin_of(sight: Sight) -> GroupAdmin | None:
         raise Unavailable(f"the extra kafka is not installed here: {error}") from error
     keyring = Keyring(sight.view.access, sight.runtime)
     keyring.keep((await access_of(store).load()).secrets)
+
+    async def look_for_others() -> set[str]:
+        dialer = make_dialer(sight.runtime, sight.view.access, keyring)
+        try:
+            return await of_other_stores(dialer, store.environment.catalog.store, members)
+        finally:
+            await dialer.close()
+
+    # A copy of a store names the original's members. Each proof is a write, so it is kept for a while.
+    others = await sight.shared(f"stores of {sorted(members)}", PROVEN_MS, look_for_others)
+    addresses = [one for member, found in members.items() if member not in others for one in found]
+    if not addresses:
+        return None
     logins = logins_of("", keyring.all, acting_as=visiting_user())
     return GroupAdmin(addresses, tls=client_context(sight.view.access), logins=logins)
 
