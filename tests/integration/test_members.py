@@ -153,18 +153,11 @@ async def test_a_copied_store_is_another_cluster(cluster) -> None:
     for words in ("produce orders", "channel delete orders --yes", "group list"):
         argv = ("--store", str(copy.data_dir / "store"), *words.split())
         assert b"has another store" in await asyncio.to_thread(command, *argv, code=3, stdin=b"x\n")
-    copy.argv += ["--kafka", "127.0.0.1:0"]
-    original, copied = Cli(cluster.store), Cli(str(copy.data_dir / "store"))
-    assert not any(one["answers"] for one in await asyncio.to_thread(copied.json, "node", "list"))
+    listed = await asyncio.to_thread(Cli(str(copy.data_dir / "store")).json, "node", "list")
+    assert not any(node["answers"] for node in listed)
     try:
         await copy.start()
         await sender.more(200)
-        # Once the copy has its own leader, its brokers must not follow the original's map.
-        reset = ("group", "reset", "billing", "orders", "latest")
-        async with asyncio.timeout(90):
-            while (await asyncio.to_thread(copied, *reset)).exit_code:
-                await asyncio.sleep(0.5)
-        assert await asyncio.to_thread(original.json, "group", "list") == []
     finally:
         await copy.stop()
         shutil.rmtree(copy.disk, ignore_errors=True)
@@ -172,6 +165,25 @@ async def test_a_copied_store_is_another_cluster(cluster) -> None:
     async with connect([first.address]) as client:
         judge(await payloads(await client.open_channel("orders")), sender)
     assert "fenced" not in first.log_file.read_text().lower()
+
+
+@pytest.mark.slow
+async def test_the_brokers_of_a_copy_do_not_follow_the_original(cluster) -> None:
+    """The copy needs half a minute to give up on the original's member."""
+    first, copy = cluster.members[0], cluster.member(5, "copy")
+    for member in (first, copy):
+        member.argv += ["--kafka", "127.0.0.1:0"]
+    await first.start()
+    await cluster.shell("channel", "create", "orders")
+    store = str(shutil.copytree(cluster.store, copy.data_dir / "store"))
+    copy.argv[copy.argv.index("--store") + 1] = store
+    cluster.members.append(copy)
+    await copy.start()
+    reset = ("group", "reset", "billing", "orders", "latest")
+    async with asyncio.timeout(90):
+        while (await asyncio.to_thread(Cli(store), *reset)).exit_code:
+            await asyncio.sleep(0.5)
+    assert await asyncio.to_thread(Cli(cluster.store).json, "group", "list") == []
 
 
 async def test_the_journal_is_started_again_and_outlives_ctrl_c(cluster) -> None:
