@@ -154,7 +154,7 @@ class Show:
         """One of three slots may be hours behind, the others by little: without a majority of right clocks
         nobody can tell which ones are, and no node is fit.
 
-        Nobody is days ahead: a term that began at such a time would have to be waited for.
+        Nobody is days ahead: after a term that began at such a time, ticks would stay there.
         """
         is_far = slot == "n0" and self._plan.members > 2
         return self._rng.choice(JUMP_US[:3] if is_far else (1_000, -200_000, -30_000_000))
