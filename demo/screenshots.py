@@ -18,7 +18,7 @@ from pathlib import Path
 
 from playwright.async_api import Page, async_playwright
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message

@@ -19,7 +19,7 @@ import hypothesis
 import pytest
 import typer
 
-from woodpecker.programs import ProgramMissing
+from woodpecker.host.programs import ProgramMissing
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 pytest_plugins = ["tests.tiers", "woodpecker.testing.pytest_plugin"]

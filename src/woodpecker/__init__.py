@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from woodpecker import blocking, streaming
-    from woodpecker.app import connect
+    from woodpecker.app.client import connect
     from woodpecker.client.batch import Batch
     from woodpecker.client.client import Client
     from woodpecker.client.cursor import Cursor
@@ -90,7 +90,7 @@ _HOMES = {
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
     "Where": "woodpecker.streaming.core.values",
-    "connect": "woodpecker.app",
+    "connect": "woodpecker.app.client",
 }
 
 

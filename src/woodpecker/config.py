@@ -21,7 +21,7 @@ from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound, make_options
 from woodpecker.core.text import decode_text, setting_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.homes import expanded, home_of
+from woodpecker.host.home import expanded, home_of
 from woodpecker.storage.url import nearest
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 
@@ -29,7 +29,7 @@ PREFIX, FILE_VARIABLE = "WOODPECKER_", "WOODPECKER_CONFIG"
 CHOICES = {"output": ("table", "json"), "streaming.console": ("read", "write")}
 TABLES = ("log", "logstore", "streaming")
 LONGEST_FILE_BYTES = 1 << 20
-_OF_OTHERS = {  # read elsewhere: secrets (app.py), the test suite's switch
+_OF_OTHERS = {  # read elsewhere: secrets (app/client.py), the test suite's switch
     FILE_VARIABLE,
     "WOODPECKER_ETCD_USER",
     "WOODPECKER_ETCD_PASSWORD",

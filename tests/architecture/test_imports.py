@@ -17,8 +17,8 @@ BANNED_IN_PURE_CODE = {
 PURE = (
     "woodpecker.core", "woodpecker.codec", "woodpecker.errors", "woodpecker.streaming.core",
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
-    "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.kafka.codecs",
-    "woodpecker.kafka.ports", "woodpecker.kafka.records", "woodpecker.kafka.wire",
+    "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
+    "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
@@ -32,7 +32,7 @@ THIRD_PARTY = {
     "woodpecker.storage.cloud": {"obstore"},
     "woodpecker.metadata.etcd": {"grpc", "google"},
     "woodpecker.segments": {"msgspec", "xxhash"},
-    "woodpecker.kafka.codecs": {"cramjam", "crc32c", "lz4", "zstandard"},
+    "woodpecker.codec.kafka_compression": {"cramjam", "crc32c", "lz4", "zstandard"},
     "woodpecker.observability.prometheus": {"prometheus_client"},
     "woodpecker.logstore.metrics": {"prometheus_client"},
     "woodpecker.observability.otel": {"opentelemetry"},
@@ -124,7 +124,7 @@ def test_adapters_do_not_import_each_other() -> None:
 
 
 def test_only_the_simulators_command_imports_the_test_kit() -> None:
-    allowed = ("woodpecker.testing", "woodpecker.cli.sim", "woodpecker.bench.servers")
+    allowed = ("woodpecker.testing", "woodpecker.cli.dev.sim", "woodpecker.bench.servers")
     assert not [
         module.name
         for module in modules()

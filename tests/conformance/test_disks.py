@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from woodpecker.direct_file import DataFile
+from woodpecker.host.direct_file import DataFile
 from woodpecker.logstore.disk_files import DirectoryDisk
 from woodpecker.testing.conformance.disk import DiskSuite
 from woodpecker.testing.sim_disk import SimDisk

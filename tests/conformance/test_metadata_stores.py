@@ -8,11 +8,11 @@ from typing import ClassVar
 
 import pytest
 
+from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.metadata.objects import ObjectMetadata
 from woodpecker.metadata.sqlite import SqliteMetadata
-from woodpecker.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.local import LocalObjectStore

@@ -13,6 +13,7 @@ import pytest_asyncio
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.errors import Conflict
+from woodpecker.host.programs import HOW_TO_GET_ETCD, find_newer_etcd
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
@@ -21,7 +22,6 @@ from woodpecker.metadata.node_session import NodeSession
 from woodpecker.metadata.nodes import NodeDirectory
 from woodpecker.metadata.objects import ObjectMetadata
 from woodpecker.metadata.sqlite import SqliteMetadata
-from woodpecker.programs import HOW_TO_GET_ETCD, find_newer_etcd
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore

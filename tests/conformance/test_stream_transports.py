@@ -9,7 +9,7 @@ import typing
 
 import pytest
 
-from woodpecker.access import Access
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, ports
 from woodpecker.streaming.transport.grpc_client import GrpcDialer

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from woodpecker.access import Access
+from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.memory import Conditions, MemoryNetwork
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp import TcpTransport, serve

@@ -15,7 +15,7 @@ from typer.main import get_command
 from woodpecker.cli.main import app
 from woodpecker.logstore.metrics import ALL
 from woodpecker.observability.names import Counter, Gauge, Histogram
-from woodpecker.server.streaming_pages import MEMBER, PCHANNEL
+from woodpecker.server.roles.streaming_pages import MEMBER, PCHANNEL
 
 DEPLOY = ROOT / "deploy"
 

@@ -7,7 +7,7 @@ import re
 import pytest
 from tests.docs.pages import ROOT
 
-from woodpecker.cli.exits import CODES
+from woodpecker.cli.common.exits import CODES
 from woodpecker.errors import ALL_ERRORS
 from woodpecker.streaming.core.refusals import Class
 

@@ -12,7 +12,7 @@ from tests.docs import pages
 
 from woodpecker.logstore import metrics
 from woodpecker.observability.names import Counter, Gauge, Histogram
-from woodpecker.server.streaming_pages import MEMBER, PCHANNEL
+from woodpecker.server.roles.streaming_pages import MEMBER, PCHANNEL
 
 PAGE = "docs/monitoring.md"
 

@@ -39,7 +39,7 @@ def test_a_wheel_holds_the_manual(tmp_path: Path) -> None:
 
 def test_programs_import_nothing_for_tests() -> None:
     program = (
-        "import sys, woodpecker.app, woodpecker.blocking, woodpecker.streaming, woodpecker.cli.main;"
+        "import sys, woodpecker.app.client, woodpecker.blocking, woodpecker.streaming, woodpecker.cli.main;"
         "print([name for name in sys.modules if name.startswith('woodpecker.testing')])"
     )
     done = subprocess.run(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.codec.column import decode_column, encode_column
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
     Broadcast,

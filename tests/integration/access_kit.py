@@ -12,7 +12,7 @@ from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.app_streaming import access_of, connect
+from woodpecker.app.streaming import access_of, connect
 from woodpecker.core.scram import ClientStart
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.wire import groups_api as groups

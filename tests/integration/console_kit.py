@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.integration.streaming_kit import Serving
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.messages import Message
 
 MARKUP = '<img src=x onerror="document.title=\'owned\'"><script>document.title="owned"</script>'

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from tests.integration.cluster_kit import COMMAND, clean_env, command
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.testing.servers.process import free_port

@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture(autouse=True)
 def local_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _path: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _path: True)
 
 
 def bucket_url(server: SeaweedServer) -> str:
@@ -150,8 +150,8 @@ async def test_a_log_of_files_moves_into_a_bucket_and_is_repaired_there(
 
 WORKER = """
 import asyncio, sys
-import woodpecker.app, woodpecker as wp
-woodpecker.app.is_local = lambda _path: True
+import woodpecker.app.client, woodpecker as wp
+woodpecker.app.client.is_local = lambda _path: True
 from woodpecker.client.background import BackgroundWorker
 async def main():
     async with wp.connect(sys.argv[1], background=False) as client:

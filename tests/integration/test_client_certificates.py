@@ -10,10 +10,10 @@ import pytest
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
-from woodpecker.access import Access
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, why_refused
 from woodpecker.testing.servers.certificates import make_certificates
 

@@ -20,7 +20,7 @@ from tests.integration.cluster_kit import (
 
 import woodpecker as wp
 from woodpecker.core.ids import Kind
-from woodpecker.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
+from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
 from woodpecker.testing.servers.certificates import Certificates, make_certificates
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.process import free_port

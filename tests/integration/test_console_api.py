@@ -16,7 +16,7 @@ from openapi_spec_validator import validate
 from tests.integration.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import run, up
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.server.console.routes import ROOT, ROUTES, document
 from woodpecker.streaming.client.messages import Message
 

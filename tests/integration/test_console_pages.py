@@ -13,7 +13,7 @@ from tests.integration.cluster_kit import command
 from tests.integration.console_kit import HOSTILE, fill
 from tests.integration.streaming_kit import Serving, up
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 
 PAGES = {
     "": "Overview",

@@ -48,7 +48,7 @@ async def records(metadata: MetadataStore) -> list[str]:
 
 @pytest.mark.parametrize("place", ["memory", "local disk", "network file system"])
 async def test_what_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: place == "local disk")
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: place == "local disk")
     url = "memory://deleted-for-good" if place == "memory" else f"file://{tmp_path}/store"
     async with wp.connect(url, background=False) as client:
         log_id = await one_life(client)

@@ -20,8 +20,8 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
-from woodpecker.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.etcd import EtcdCluster

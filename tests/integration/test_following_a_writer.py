@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 import woodpecker as wp
-from woodpecker.cli.positions import check_past
+from woodpecker.cli.log.positions import check_past
 
 NEW_YEAR_US = 1_767_225_600_000_000  # 2026
 

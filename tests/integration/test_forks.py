@@ -9,7 +9,7 @@ import textwrap
 import pytest
 from tests.integration.cluster_kit import clean_env, dev_cluster
 
-from woodpecker.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
+from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
 
 # Two workers, as gunicorn and Celery start them: the parent's clients are open, and go on after the fork.
 PREFORK = """
@@ -164,7 +164,7 @@ OWN_CALLS = """
 SERVING = """
     import asyncio, os, signal, sys
     from woodpecker.runtime.runtime import SystemRuntime
-    from woodpecker.server.streaming import _make_server
+    from woodpecker.server.roles.streaming import _make_server
     from woodpecker.streaming.transport.services import Services
 
     async def serve():

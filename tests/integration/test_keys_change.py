@@ -10,7 +10,7 @@ from tests.integration.streaming_kit import run, up
 from tests.integration.test_users import add, is_refused, until
 
 import woodpecker as wp
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.certificates import make_certificates
 
 

@@ -11,7 +11,7 @@ MIB = 1 << 20
 
 @pytest.fixture(params=["file", "object"])
 async def log(request, tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     async with wp.connect(tmp_path / "store") as client:
         yield await client.create_log("orders", mode=request.param)
 

@@ -15,7 +15,7 @@ from tests.integration.cluster_kit import clean_env, command
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.unit.cli.kit import Cli
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
 from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.process import Host, free_port

@@ -114,7 +114,7 @@ async def live(store: Path, mode: str, observer: Observer) -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_figures_of_a_life(tmp_path, monkeypatch, mode):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     seen = Recorder()
     await live(tmp_path / "store", mode, seen)
     counts = seen.counts
@@ -146,7 +146,7 @@ async def test_the_figures_of_a_life(tmp_path, monkeypatch, mode):
 
 
 async def test_every_name_is_reported_sooner_or_later(tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     seen = Recorder()
     await live(tmp_path / "store", "object", seen)
     rare = {Event.WRITER_FAILED, Event.BACKGROUND_FAILED, Counter.BACKGROUND_ERRORS}
@@ -160,7 +160,7 @@ async def test_every_name_is_reported_sooner_or_later(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_prometheus_and_opentelemetry_take_a_real_run(tmp_path, monkeypatch, mode):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     registry = CollectorRegistry()
     await live(tmp_path / "a", mode, PrometheusObserver(registry))
     assert registry.get_sample_value("woodpecker_appends_total", {"kind": mode}) == 13

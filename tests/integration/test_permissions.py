@@ -15,16 +15,16 @@ import pytest_asyncio
 from tests.integration import access_kit as kit
 from tests.integration.access_kit import PAYLOAD, TOPIC, Secured
 
-from woodpecker.access import Access
-from woodpecker.app_streaming import make_dialer
+from woodpecker.app.streaming import make_dialer
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire import acls_api, session_api
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import frames, requests

@@ -11,7 +11,7 @@ import pytest
 from tests.integration.cluster_kit import DevCluster, Process, command, dev_cluster
 from tests.integration.streaming_kit import Sender, judge, payloads
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.process import free_port
 
 CHANNELS = ("orders", "events", "mails")

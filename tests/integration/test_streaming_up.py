@@ -11,7 +11,7 @@ import pytest
 from tests.integration.cluster_kit import clean_env, command
 from tests.integration.streaming_kit import Sender, Serving, judge, payloads, run, up
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.relay import Relay
 

@@ -12,7 +12,7 @@ from tests.unit.logstore.node_kit import NAME, Writer
 
 from woodpecker.codec.messages import Appended
 from woodpecker.core import spares
-from woodpecker.filesystems import LOCAL_FILE_SYSTEMS
+from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS
 from woodpecker.logstore import disk_files
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.logstore.disk_files import DirectoryDisk

@@ -17,7 +17,7 @@ from woodpecker.client.sealing import seal_log
 from woodpecker.codec.header import MAGIC
 from woodpecker.core import spares
 from woodpecker.core.ids import Kind
-from woodpecker.filesystems import LOCAL_FILE_SYSTEMS
+from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS
 from woodpecker.segments.file import store as file_store
 
 OLD = b"old " * 25_000

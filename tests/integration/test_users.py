@@ -14,7 +14,7 @@ from tests.integration.cluster_kit import command
 from tests.integration.streaming_kit import Serving, payloads, run, up
 
 import woodpecker as wp
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.producer import Producer
 

@@ -10,7 +10,7 @@ from tests.integration.whole_life import live
 
 import woodpecker as wp
 from woodpecker.errors import NotFound, Unavailable
-from woodpecker.programs import HOW_TO_GET_ETCD, find_etcd
+from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.etcd import EtcdCluster
@@ -26,13 +26,13 @@ def s3(server: SeaweedServer, prefix: str) -> str:
 
 @pytest.mark.parametrize("mode", ["file", "object"])
 async def test_directory(tmp_path, monkeypatch, mode):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     await live(partial(wp.connect, tmp_path / "store"), mode)
 
 
 async def test_directory_on_a_network_file_system(tmp_path, monkeypatch):
     """Every record and block by exclusive links; nothing of kind file, no SQLite."""
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: False)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)
     store = tmp_path / "store"
     await live(partial(wp.connect, store), "object")
     assert [path.name for path in store.iterdir()] == ["objects"]
@@ -51,7 +51,7 @@ async def test_bucket(seaweed):
 
 async def test_bucket_with_a_buffer_directory(seaweed, tmp_path, monkeypatch):
     """Open segments in a local directory, history in the bucket."""
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     url = s3(seaweed, "with-buffer")
     await live(partial(wp.connect, url, buffer=f"file://{tmp_path}/buffer"), "file")
     assert not list((tmp_path / "buffer").rglob("*.seg"))
@@ -102,7 +102,7 @@ async def test_metadata_elsewhere_blocks_in_a_bucket_without_conditions(
     etcd, seaweed, tmp_path, monkeypatch
 ):
     """Alibaba OSS; Tencent COS differs in the names of headers alone."""
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     service = ForbiddingProxy(seaweed.endpoint, "x-oss-forbid-overwrite")
     await service.start()
     try:
@@ -121,7 +121,7 @@ async def test_metadata_elsewhere_blocks_in_a_bucket_without_conditions(
 
 
 async def test_metadata_in_etcd_files_in_a_directory(etcd, tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     metadata = f"etcd://{','.join(etcd.endpoints)}/directory"
     await live(partial(wp.connect, tmp_path / "store", metadata=metadata), "file")
 
@@ -129,7 +129,7 @@ async def test_metadata_in_etcd_files_in_a_directory(etcd, tmp_path, monkeypatch
 async def test_etcd_with_tls_and_password(tmp_path, monkeypatch):
     if find_etcd() is None:
         pytest.skip(HOW_TO_GET_ETCD)
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     certificates = make_certificates(tmp_path / "certificates")
     with EtcdCluster(tmp_path / "etcd", certificates=certificates) as cluster:
         cluster.enable_login("wal", "geheim", prefix="team/")
@@ -150,7 +150,7 @@ async def test_a_killed_etcd_stops_only_what_needs_it(tmp_path, monkeypatch):
     """Appends go on in the open segment; after the restart rolls and take-overs do as well."""
     if find_etcd() is None:
         pytest.skip(HOW_TO_GET_ETCD)
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     with EtcdCluster(tmp_path / "etcd") as cluster:
         metadata = f"etcd://{cluster.endpoints[0]}/root?timeout_ms=700"
         async with (

@@ -7,8 +7,8 @@ import struct
 
 import crc32c
 
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
     CommittedTopic,

@@ -18,7 +18,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient
 
 import woodpecker as wp
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
 
 PAUSE_S = 0.2  # between two tries of what is not his

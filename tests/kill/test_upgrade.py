@@ -11,7 +11,7 @@ from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
 
 import woodpecker as wp
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.member import ClusterMember
 
 pytestmark = pytest.mark.timeout(600)

@@ -119,7 +119,7 @@ class TestFile:
     @pytest.mark.deep
     @pytest.mark.parametrize("state", ["closed", "open"])
     async def test_blocks_and_padding(self, tmp_path, monkeypatch, state):
-        monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+        monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
         async with file_log(tmp_path / "store") as log:
             await write_some(log, writers=1)
             writer = await log.open_writer()
@@ -146,7 +146,7 @@ class TestFile:
 
 
 async def test_records_of_a_directory(tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: False)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)
     store = tmp_path / "store"
     async with wp.connect(store, background=False) as client:
         log = await client.create_log("orders")

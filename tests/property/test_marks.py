@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core import marks as rules
-from woodpecker.streaming.core.facts import Facts, Records, StreamColumn
+from woodpecker.streaming.core.batch_meta import Facts, Records, StreamColumn
 from woodpecker.streaming.core.marks import (
     Marking,
     Span,

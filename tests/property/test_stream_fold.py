@@ -10,7 +10,7 @@ from tests.unit.streaming.core.stories import Act, Message, acts, dumb_read, pla
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
 from woodpecker.streaming.core.assembly import Assembly, read_from
-from woodpecker.streaming.core.facts import Data, Facts
+from woodpecker.streaming.core.batch_meta import Data, Facts
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.values import Position

@@ -10,18 +10,18 @@ from datetime import UTC, datetime
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from woodpecker.access import parse_address
-from woodpecker.cli import positions
-from woodpecker.cli.commands import arguments_last
-from woodpecker.cli.consuming import end_of, start_of
-from woodpecker.cli.records import as_object, entry_from_json
-from woodpecker.cli.stream_records import line_of, message_from_json
-from woodpecker.cli.templates import templated, time_bytes
-from woodpecker.cli.times import moment_of
+from woodpecker.cli.channel.message_output import end_of, start_of
+from woodpecker.cli.channel.records import line_of, message_from_json
+from woodpecker.cli.common.commands import arguments_last
+from woodpecker.cli.common.templates import templated, time_bytes
+from woodpecker.cli.common.times import moment_of
+from woodpecker.cli.log import positions
+from woodpecker.cli.log.records import as_object, entry_from_json
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.core.text import setting_of, visible
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.server import parse_listener
+from woodpecker.rpc.credentials import parse_address
 from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.values import Position

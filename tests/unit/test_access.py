@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.access import make_access, nodes_of
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import make_access, nodes_of
 from woodpecker.storage.url import parse_store_url
 
 

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 import woodpecker as wp
+from woodpecker.app.store.marker import METADATA_KEY, check_store
+from woodpecker.app.store.urls import as_url
 from woodpecker.codec import envelope
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.memory import MemoryObjectStore
-from woodpecker.store_marker import METADATA_KEY, check_store
-from woodpecker.store_urls import as_url
 
 RUNTIME = SystemRuntime()
 
@@ -24,7 +24,7 @@ RUNTIME = SystemRuntime()
 @pytest.fixture(params=["local disk", "network file system"])
 def file_system(request, monkeypatch):
     """Both layouts of a directory, whatever the tests' own directory lies on."""
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: request.param == "local disk")
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: request.param == "local disk")
     return request.param
 
 
@@ -137,7 +137,9 @@ async def test_a_file_is_not_a_directory(tmp_path):
 
 async def test_a_directory_without_rights(tmp_path, monkeypatch):
     (tmp_path / "place").mkdir()
-    monkeypatch.setattr("woodpecker.app.os.access", lambda *_: False)  # root may do everything
+    monkeypatch.setattr(
+        "woodpecker.app.client.os.access", lambda *_: False
+    )  # root may do everything
     with pytest.raises(wp.InvalidRequest, match=r"cannot be written: .*read_only=True"):
         await wp.connect(tmp_path / "place").open()
 
@@ -218,7 +220,7 @@ async def test_a_store_of_a_newer_version(tmp_path):
 
 
 async def test_a_database_of_another_program(tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     with closing(sqlite3.connect(tmp_path / "metadata.sqlite")) as db, db:
         db.execute("CREATE TABLE t (x)")
     db.close()
@@ -276,7 +278,7 @@ async def test_retention_by_age_works_in_memory() -> None:
 @pytest.mark.parametrize("first", ["local", "other"])
 async def test_a_store_moved_to_another_kind_of_file_system_goes_on(tmp_path, monkeypatch, first):
     def lie_on(kind):
-        monkeypatch.setattr("woodpecker.app.is_local", lambda _: kind == "local")
+        monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: kind == "local")
         monkeypatch.setattr(
             "woodpecker.segments.file.place.file_system_of",
             lambda _: "ext4" if kind == "local" else "overlay",
@@ -296,15 +298,15 @@ async def test_a_store_moved_to_another_kind_of_file_system_goes_on(tmp_path, mo
 
 async def test_sqlite_is_not_written_where_other_machines_may_be(tmp_path, monkeypatch):
     await one_log(tmp_path / "store")
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: False)
-    monkeypatch.setattr("woodpecker.app.file_system_of", lambda _: "nfs4")
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)
+    monkeypatch.setattr("woodpecker.app.client.file_system_of", lambda _: "nfs4")
     with pytest.raises(wp.InvalidRequest, match="copy the directory to a local disk"):
         await one_log(tmp_path / "store")
     assert await read_all(tmp_path / "store", read_only=True) == [b"paid"]
 
 
 async def test_a_killed_writers_store_is_read_and_goes_on_on_another_machine(tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.is_local", lambda _: True)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     async with wp.connect(tmp_path / "a", background=False) as client:
         writer = await (await client.create_log("orders")).open_writer()
         await writer.append(b"paid")

@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 from tests.unit.storage.answers_kit import Answer, serving
 
-from woodpecker import app
-from woodpecker.access import make_access
-from woodpecker.app_cluster import Cluster
+from woodpecker.app import client
+from woodpecker.app.cluster import Cluster
 from woodpecker.errors import Unavailable
 from woodpecker.observability.base import SILENT
+from woodpecker.rpc.credentials import make_access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.url import parse_store_url
 
 
 async def test_a_bucket_that_is_away_for_a_moment_may_be_asked_again() -> None:
     runtime = SystemRuntime()
-    wishes = app._Wishes(
+    wishes = client._Wishes(
         metadata=None,
         buffer=None,
         read_only=True,
@@ -30,6 +30,6 @@ async def test_a_bucket_that_is_away_for_a_moment_may_be_asked_again() -> None:
             "s3://b/p", endpoint=service.endpoint, access_key_id="a", secret_access_key="b"
         )
         cluster = Cluster(make_access({}), runtime)
-        parts = app._Parts(settings, wishes, cluster, store_id="0" * 32)
+        parts = client._Parts(settings, wishes, cluster, store_id="0" * 32)
         with pytest.raises(Unavailable, match="503"):
             await parts.open()

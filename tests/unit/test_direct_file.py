@@ -10,7 +10,7 @@ import os
 import pytest
 
 import woodpecker as wp
-from woodpecker.direct_file import ZEROS_BYTES, DataFile, make_buffer
+from woodpecker.host.direct_file import ZEROS_BYTES, DataFile, make_buffer
 from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead
 from woodpecker.runtime.threads import Threads
 

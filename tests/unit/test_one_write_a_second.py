@@ -7,7 +7,7 @@ from typing import ClassVar
 
 import pytest
 
-from woodpecker import app
+from woodpecker.app import client as app
 from woodpecker.errors import OutcomeUnknown
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import Standalone

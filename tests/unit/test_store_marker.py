@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
+from woodpecker.app.store.marker import check_store
 from woodpecker.errors import WoodpeckerError
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.store_marker import check_store
 from woodpecker.testing.faulty import Faults, FaultyMetadata, FaultyObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -7,6 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
+from woodpecker.app.store.proof import ProvenTransport
 from woodpecker.codec import keys, records
 from woodpecker.codec.messages import Done, Prove, Proven
 from woodpecker.core.membership import NodeRecord
@@ -15,7 +16,6 @@ from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.metadata.proofs import ProofDesk, is_same_store
 from woodpecker.rpc.memory import MemoryNetwork
-from woodpecker.store_proof import ProvenTransport
 from woodpecker.testing.conformance.transport import Node
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -7,7 +7,7 @@ import os
 import sys
 from pathlib import Path
 
-from woodpecker.app import connect
+from woodpecker.app.client import connect
 from woodpecker.bench import sink
 from woodpecker.bench.machine import now
 from woodpecker.bench.payloads import Payloads

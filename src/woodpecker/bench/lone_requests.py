@@ -11,9 +11,9 @@ from woodpecker.bench.machine import cpu_seconds_of, now
 from woodpecker.bench.pairs import Measure
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.target import Target
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
 

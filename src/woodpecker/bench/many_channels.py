@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 
-from woodpecker.access import make_access
-from woodpecker.app_streaming import make_dialer
+from woodpecker.app.streaming import make_dialer
 from woodpecker.bench.machine import cpu_seconds_of, now, rss_mb
 from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import Service
 from woodpecker.errors import Unavailable
+from woodpecker.rpc.credentials import make_access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.frames import DiscoverHello, MapChange
 from woodpecker.streaming.ports import Endpoint

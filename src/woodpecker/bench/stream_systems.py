@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.bench import loads
 from woodpecker.bench.peers import nats
 from woodpecker.bench.peers.base import PeerPlace

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from woodpecker.app import connect
+from woodpecker.app.client import connect
 from woodpecker.bench.nodes import Nodes, started_nodes
 from woodpecker.bench.raw_object import RawStore
 from woodpecker.bench.requests import Requests

@@ -22,7 +22,8 @@ from datetime import datetime
 from importlib import import_module
 from typing import TYPE_CHECKING, Self
 
-from woodpecker import app
+from woodpecker.app import client
+from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
 from woodpecker.client import client as client_module
 from woodpecker.client import cursor as cursor_module
 from woodpecker.client import log as log_module
@@ -31,7 +32,6 @@ from woodpecker.client import writer as writer_module
 from woodpecker.client.batch import Batch
 from woodpecker.client.entry import Entry, HeaderInput
 from woodpecker.errors import Closed, WoodpeckerError
-from woodpecker.facade import Handle, Inbox, Shown, Walk, mirror
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.portal import Portal
 from woodpecker.storage.url import OptionValue
@@ -71,7 +71,7 @@ def connect(
 ) -> Client:
     """Connect to a store; use the result in ``with``. Arguments and errors: ``woodpecker.connect``."""
     return Client(
-        app.connect(
+        client.connect(
             url,
             metadata=metadata,
             buffer=buffer,

@@ -21,9 +21,10 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Literal, Self, overload
 
-from woodpecker import app_streaming, blocking
+from woodpecker import blocking
+from woodpecker.app import streaming
+from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
 from woodpecker.errors import Closed
-from woodpecker.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
 from woodpecker.runtime.portal import Portal
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
@@ -68,7 +69,7 @@ def connect(
     """Connect to a service; use it in ``with``. Arguments and errors: ``woodpecker.streaming.connect``."""
 
     async def make() -> client_module.StreamingClient:
-        return app_streaming.connect(
+        return streaming.connect(
             addresses,
             timeout_s=timeout_s,
             name=name,

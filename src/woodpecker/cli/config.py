@@ -6,9 +6,9 @@ from urllib.parse import urlsplit, urlunsplit
 
 import typer
 
-from woodpecker.cli.commands import Group
-from woodpecker.cli.output import print_json, print_table
-from woodpecker.cli.session import Session
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.output import print_json, print_table
+from woodpecker.cli.common.session import Session
 from woodpecker.config import Value
 
 

@@ -10,8 +10,8 @@ from typing import Annotated
 import typer
 
 import woodpecker
-from woodpecker.cli.output import print_json, print_table
-from woodpecker.cli.session import Session
+from woodpecker.cli.common.output import print_json, print_table
+from woodpecker.cli.common.session import Session
 from woodpecker.errors import NotFound
 
 _PACKAGE = Path(woodpecker.__file__).parent

@@ -1,4 +1,4 @@
-"""The process of a member's journal: ``server/child.py`` starts it, tells it its settings, and ends it by its pipe."""
+"""The process of a member's journal: ``server/roles/journal_child.py`` starts it, tells it its settings, and ends it by its pipe."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from woodpecker.cli.serving import run_server
+from woodpecker.cli.common.serving import run_server
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, WoodpeckerError
-from woodpecker.server.child import Word
-from woodpecker.server.logstore import Ready, Service, make_settings
+from woodpecker.server.roles.journal_child import Word
+from woodpecker.server.roles.logstore import Ready, Service, make_settings
 
 FINAL = (Conflict, Corrupt, InvalidRequest)  # a person has to do something
 

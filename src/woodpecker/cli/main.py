@@ -10,43 +10,36 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from woodpecker.cli import (
-    append,
-    audit,
-    bench,
+from woodpecker.cli import config, docs
+from woodpecker.cli.channel import (
     broadcast,
-    care,
-    channel_trim,
     channels,
-    cluster,
-    cluster_secret,
-    config,
     consume,
-    cursors,
-    dev,
-    docs,
-    doctor,
     groups,
-    logs,
+    produce,
+    subscriptions,
+    trim,
+)
+from woodpecker.cli.cluster import (
+    assignments,
+    audit,
+    doctor,
     logstore,
     nodes,
-    plan,
-    portable,
-    produce,
     quotas,
-    read,
-    segments,
-    sim,
+    secret,
     status,
     stream_serve,
-    subscriptions,
     ui,
     up,
     users,
 )
-from woodpecker.cli.commands import Buffer, Group, Metadata, Output, Store, Trace
-from woodpecker.cli.exits import Debug, guarded
-from woodpecker.cli.session import Session
+from woodpecker.cli.common.commands import Buffer, Group, Metadata, Output, Store, Trace
+from woodpecker.cli.common.exits import Debug, guarded
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.dev import bench, sim
+from woodpecker.cli.dev import cluster as dev
+from woodpecker.cli.log import append, cursors, logs, maintenance, plan, portable, read, segments
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
 
@@ -111,7 +104,7 @@ def _globals(
 
 log_app = Group(help="Create, inspect and maintain logs.")
 logs.add_to(log_app)
-care.add_to(log_app)
+maintenance.add_to(log_app)
 app.add_typer(log_app, name="log")
 append.add_to(app)
 read.add_to(app)
@@ -119,7 +112,7 @@ cursors.add_to(app)
 segments.add_to(app)
 up.add_to(app)
 stream_serve.add_to(app, nodes.add_to(app))
-channel_trim.add_to(channels.add_to(app))
+trim.add_to(channels.add_to(app))
 produce.add_to(app)
 consume.add_to(app)
 subscriptions.add_to(app)
@@ -127,9 +120,9 @@ groups.add_to(app)
 users.add_to(app)
 quotas.add_to(app)
 audit.add_to(app)
-cluster_group = cluster.add_to(app)
+cluster_group = assignments.add_to(app)
 status.add_to(app, cluster_group)
-cluster_secret.add_to(cluster_group)
+secret.add_to(cluster_group)
 broadcast.add_to(app)
 logstore.add_to(app)
 dev.add_to(app)

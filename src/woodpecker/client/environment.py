@@ -1,6 +1,6 @@
 """What the drivers of one client share: ports, runtime, observer, and who to wake.
 
-``app.py`` builds it; nothing here picks an adapter.
+``app/client.py`` builds it; nothing here picks an adapter.
 """
 
 from __future__ import annotations

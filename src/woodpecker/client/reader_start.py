@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
-from woodpecker.client.patience import PATIENCE_MS, Patience
+from woodpecker.client.retry_budget import PATIENCE_MS, Patience
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable

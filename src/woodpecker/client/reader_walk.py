@@ -11,9 +11,9 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from woodpecker.client.batch import Batch
 from woodpecker.client.environment import Environment
-from woodpecker.client.patience import PATIENCE_MS, Patience, Waiting
 from woodpecker.client.reader_start import Range, resolve_range
 from woodpecker.client.reader_wait import TailWait
+from woodpecker.client.retry_budget import PATIENCE_MS, Patience, Waiting
 from woodpecker.client.sealing import written_ahead
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import State

@@ -16,7 +16,7 @@ from typing import Any, Self
 
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
-from woodpecker.client.pump import Pump
+from woodpecker.client.group_committer import Pump
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Result, as_payload, columns_of, cost_of
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers

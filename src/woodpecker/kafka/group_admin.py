@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Self
 
+from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.client import KafkaClient, Login, connect
-from woodpecker.kafka.records import read_head, unpack
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,

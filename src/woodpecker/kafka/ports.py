@@ -177,7 +177,7 @@ class BatchRules:
 
 
 class NewBatch(Struct, frozen=True, kw_only=True):
-    """One record batch (magic 2), checked by ``kafka/records.py``.
+    """One record batch (magic 2), checked by ``codec/kafka_records.py``.
 
     Attributes:
         data: all of it, as it was sent, compressed or not; up to 16 MiB.

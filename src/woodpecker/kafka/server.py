@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.kafka.broker import answer
+from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.connection import BUFFER_BYTES, Answer, KafkaConnection
-from woodpecker.kafka.login import SeenTopics
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import Session
-from woodpecker.kafka.tools import Tools
 from woodpecker.runtime.runtime import Runtime
 
 CLOSE_WAIT_MS = 2_000.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from woodpecker.kafka.ports import Connection
-from woodpecker.streaming.guard import Caller, ScramLogin
+from woodpecker.streaming.auth.authorizer import Caller, ScramLogin
 
 
 @dataclass(slots=True, kw_only=True)

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 
+from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, Reason, Refused
-from woodpecker.kafka.records import BATCH_MAX_BYTES
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, POLICY, RETENTION
 

@@ -1,6 +1,6 @@
 """Ports between a node, which holds copies, and its keeper, which knows the cluster around it.
 
-``Keeper`` is implemented by ``keeper.py`` with a client of its own, ``Holder`` by the node.
+``Keeper`` is implemented by ``maintenance.py`` with a client of its own, ``Holder`` by the node.
 """
 
 from __future__ import annotations

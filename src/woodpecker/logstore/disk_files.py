@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from woodpecker.core import spares
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
+from woodpecker.host.direct_file import DataFile
+from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
 from woodpecker.logstore import used_files
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead

@@ -20,7 +20,7 @@ from mmap import mmap
 from queue import SimpleQueue
 
 from woodpecker.core.file_rules import Pace
-from woodpecker.direct_file import DataFile
+from woodpecker.host.direct_file import DataFile
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.threads import Threads, post

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from woodpecker.codec.journal import parse_record, seed_of
 from woodpecker.codec.records import decode_disk
-from woodpecker.direct_file import DataFile, make_buffer
+from woodpecker.host.direct_file import DataFile, make_buffer
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.logstore.replay import IDENTITY
 

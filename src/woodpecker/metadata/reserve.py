@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from woodpecker.ownership import fit_in
+from woodpecker.host.permissions import fit_in
 
 RESERVE_BYTES = 1 << 20
 ROOMY = 8  # a disk that has less than so many times as much free is left alone

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import NoReturn
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.metadata.base import Record
 from woodpecker.metadata.sqlite_errors import translated
 from woodpecker.metadata.worker import Job, Outcome
-from woodpecker.ownership import fit_directory, fit_in
 
 APPLICATION_ID = 0x57504D31  # "WPM1" in the file's header: a Woodpecker metadata database, format 1
 SCHEMA = """

@@ -22,7 +22,7 @@ from woodpecker.codec.messages import AnyMessage, Reply, Request, Welcome
 from woodpecker.errors import Closed, Corrupt, InvalidRequest, Unavailable
 from woodpecker.rpc.base import Answer, Handler, Told
 from woodpecker.rpc.calls import Calls, waiting
-from woodpecker.rpc.desk import Desk, Load
+from woodpecker.rpc.dispatcher import Desk, Load
 from woodpecker.runtime.runtime import Runtime
 
 MAX_UNANSWERED_BYTES = 32 << 20

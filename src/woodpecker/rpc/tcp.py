@@ -7,13 +7,13 @@ import os
 import socket
 import ssl
 
-from woodpecker.access import Access
 from woodpecker.codec.frames import SCRATCH_BYTES
 from woodpecker.codec.messages import Challenge, Hello, Welcome
 from woodpecker.errors import Closed, InvalidRequest, Unavailable
-from woodpecker.keyring import Keyring
 from woodpecker.rpc import hello
 from woodpecker.rpc.base import Handler
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_link import TcpLink
 from woodpecker.rpc.tcp_server import CLOSE_TIMEOUT_S, TcpServer

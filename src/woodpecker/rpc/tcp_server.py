@@ -13,12 +13,12 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.codec.frames import MAX_META_BYTES, SCRATCH_BYTES, Frame, encode
 from woodpecker.codec.messages import Challenge, Hello, Ping, RefusedReply
 from woodpecker.errors import Corrupt, InvalidRequest, Overloaded, Unavailable
-from woodpecker.keyring import Keyring
 from woodpecker.observability.refusals import Refusals
 from woodpecker.rpc import hello
 from woodpecker.rpc.base import Handler
-from woodpecker.rpc.desk import Desk, Load
-from woodpecker.rpc.porch import Porch
+from woodpecker.rpc.dispatcher import Desk, Load
+from woodpecker.rpc.handshake_limiter import Porch
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_stream import Stream
 from woodpecker.rpc.tls import Certificates

@@ -11,8 +11,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 
 LOOK_S = 3.0

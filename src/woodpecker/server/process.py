@@ -22,11 +22,11 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from woodpecker import __version__
-from woodpecker.access import Access
-from woodpecker.app import connect
+from woodpecker.app.client import connect
 from woodpecker.client.client import Client
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.exposition import tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site

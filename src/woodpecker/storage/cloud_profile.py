@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.homes import home_of
+from woodpecker.host.home import home_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

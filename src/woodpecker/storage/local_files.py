@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.ownership import fit_directory, fit_in
+from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.storage.base import Buffer
 
 TEMP_PREFIX = ".wp-tmp-"

@@ -10,13 +10,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from woodpecker.app_streaming import connect
+    from woodpecker.app.streaming import connect
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.client.producer import Producer
-    from woodpecker.streaming.client.standing import Lag, SubscriptionState
+    from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
     from woodpecker.streaming.client.transactions import Transaction
     from woodpecker.streaming.client.trimming import ChannelTrim
@@ -48,19 +48,19 @@ _HOMES = {
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
     "Consumption": "woodpecker.streaming.client.deliveries",
-    "Lag": "woodpecker.streaming.client.standing",
+    "Lag": "woodpecker.streaming.client.subscription_admin",
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
     "Producer": "woodpecker.streaming.client.producer",
     "Standalone": "woodpecker.streaming.standalone",
     "StreamingClient": "woodpecker.streaming.client.client",
     "Subscription": "woodpecker.streaming.client.subscriptions",
-    "SubscriptionState": "woodpecker.streaming.client.standing",
+    "SubscriptionState": "woodpecker.streaming.client.subscription_admin",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
     "Transaction": "woodpecker.streaming.client.transactions",
     "Where": "woodpecker.streaming.core.values",
-    "connect": "woodpecker.app_streaming",
+    "connect": "woodpecker.app.streaming",
 }
 
 

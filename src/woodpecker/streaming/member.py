@@ -11,22 +11,22 @@ from typing import Any
 
 from woodpecker.client.client import Client
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.keyring import Keyring
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.streaming.coordinator.means import Refuses, never
+from woodpecker.rpc.keyring import Keyring
+from woodpecker.streaming.auth.audit import Trail
+from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import Guard
-from woodpecker.streaming.hearing import Ears
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import AssignmentServer, Dialer
+from woodpecker.streaming.reachability import Ears
 from woodpecker.streaming.requests import Proven
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer
-from woodpecker.streaming.trail import Trail
 from woodpecker.streaming.transport.services import Services
 
 FIRST_LOG = "stream.p0"

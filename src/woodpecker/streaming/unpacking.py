@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from woodpecker.codec.kafka_records import Record, unpack
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.records import Record, unpack
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Data, Messages
 

@@ -11,14 +11,14 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import woodpecker as wp
+from woodpecker.codec.kafka_records import Record, pack, unpack
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.ports import Connection, NewBatch, Refused
-from woodpecker.kafka.records import Record, pack, unpack
 from woodpecker.streaming import Standalone, StreamingClient
-from woodpecker.streaming.client.topics import ChannelTopics, ask_home
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.kafka.groups import LedGroups
-from woodpecker.streaming.node.kafka.partition import LedPartition
-from woodpecker.streaming.node.kafka.partitions import LedPartitions
 
 PRODUCER = 77
 

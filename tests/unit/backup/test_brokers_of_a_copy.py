@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.unit.streaming.node.kit import Cluster
 from tests.unit.streaming.test_wrong_clocks import service
 
-from woodpecker.app_streaming import kafka_addresses
-from woodpecker.server.kafka_brokers import with_broker, withdraw
+from woodpecker.app.streaming import kafka_addresses
+from woodpecker.server.roles.kafka_brokers import with_broker, withdraw
 from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.records import KafkaBrokers, NodeRecord
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -11,9 +11,10 @@ import pytest
 from tests.unit.streaming.node.kit import LOG, VCID, Cluster, P, a_cluster, one_node, produce
 
 import woodpecker as wp
-from woodpecker import app_backup
+from woodpecker.app import backup
 from woodpecker.client import export
 from woodpecker.core.membership import NodeRecord
+from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS
@@ -21,7 +22,6 @@ from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.kafka.groups import LedGroupLog
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -61,7 +61,7 @@ async def back_up(cluster, directory, *, read_only=False):
     site = cluster.site()
     site.env = replace(site.env, read_only=read_only)
     await site.client.open()
-    await app_backup.back_up(site.client, directory, lambda *_: None)
+    await backup.back_up(site.client, directory, lambda *_: None)
 
 
 @asynccontextmanager
@@ -70,7 +70,7 @@ async def restored(directory):
     cluster = Cluster(seed=1)
     site = cluster.site()
     await site.client.open()
-    await app_backup.restore(site.client, directory, lambda *_: None)
+    await backup.restore(site.client, directory, lambda *_: None)
     cluster.admin = StreamRecords(site.store, site.runtime)
     cluster.log, cluster.term = await site.client.open_log(LOG), 10
     try:
@@ -243,7 +243,7 @@ async def test_a_log_is_not_left_out_because_one_of_its_objects_vanished(tmp_pat
             return await get(key, *args, **kwargs)
 
         monkeypatch.setattr(store, "get", deleted_first)
-        await app_backup.back_up(site.client, tmp_path, lambda *_: None)
+        await backup.back_up(site.client, tmp_path, lambda *_: None)
     assert json.loads((tmp_path / "backup.json").read_text())["logs"] == [LOG]
 
 
@@ -260,6 +260,6 @@ async def test_channels_of_mode_quorum_do_not_wait_for_journals_that_are_not_the
     if has_journals:
         journal = NodeRecord(node="n1", boot=1, token="t", incarnation="i", address="127.0.0.1:1")
         await NodeRecords(site.store, site.runtime).put(journal, expect=None)
-    await app_backup.restore(site.client, tmp_path, lambda *_: None)
+    await backup.restore(site.client, tmp_path, lambda *_: None)
     assert (await site.env.catalog.read(LOG)).options.mode == mode
     assert ("woodpecker cluster mode quorum" in caplog.text) != has_journals

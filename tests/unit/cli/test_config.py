@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from woodpecker.app.store.urls import as_url
 from woodpecker.config import SETTINGS, Config, load
 from woodpecker.core.options import BOUNDS
 from woodpecker.errors import InvalidRequest
 from woodpecker.storage.cloud_profile import read_profile
-from woodpecker.store_urls import as_url
 
 
 @pytest.fixture

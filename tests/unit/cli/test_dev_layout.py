@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from woodpecker.cli import dev_layout
-from woodpecker.cli.dev_layout import Wanted, lay_out
+from woodpecker.cli.dev import layout as dev_layout
+from woodpecker.cli.dev.layout import Wanted, lay_out
 from woodpecker.errors import InvalidRequest, Unavailable
 
 

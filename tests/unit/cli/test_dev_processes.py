@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from woodpecker.cli.dev_layout import Program
-from woodpecker.cli.dev_processes import Child, stop_all
+from woodpecker.cli.dev.layout import Program
+from woodpecker.cli.dev.processes import Child, stop_all
 from woodpecker.errors import Unavailable
 from woodpecker.testing.servers.process import free_port
 
@@ -71,7 +71,7 @@ async def test_a_program_that_is_not_there(tmp_path: Path) -> None:
 
 
 async def test_one_that_does_not_listen_is_killed(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("woodpecker.cli.dev_processes.STOP_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("woodpecker.cli.dev.processes.STOP_TIMEOUT_S", 0.2)
     child = await Child.start(program(tmp_path, STUBBORN), tmp_path)
     await child.wait_ready()
     await stop_all([child])
@@ -83,7 +83,7 @@ import asyncio, sys
 from dataclasses import replace
 from pathlib import Path
 from tests.unit.cli.test_dev_processes import SERVE, program
-from woodpecker.cli.dev_processes import Child
+from woodpecker.cli.dev.processes import Child
 async def main():
     child = await Child.start(program(Path(sys.argv[1]), SERVE), Path(sys.argv[1]))
     await child.wait_ready()

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 import pytest
 from tests.unit.core.test_text import ENCODINGS, ENDS
 
-from woodpecker.access import make_access
-from woodpecker.cli.cutting import JsonLines
-from woodpecker.cli.documents import Documents
-from woodpecker.cli.stream_records import key_in, message_from_json
+from woodpecker.cli.channel.records import key_in, message_from_json
+from woodpecker.cli.common.cutting import JsonLines
+from woodpecker.cli.common.documents import Documents
 from woodpecker.config import load
 from woodpecker.core.text import decode_text, lines_of_text
+from woodpecker.rpc.credentials import make_access
 
 TIME_US = 1_797_641_819_018_000
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 
-from woodpecker.cli.tables import table_lines
+from woodpecker.cli.common.tables import table_lines
 
 ODD = "no\x1b[31m\nfile\u2028\x9b"
 
@@ -22,7 +22,7 @@ def test_a_cell_stays_in_its_row():
 
 
 def test_only_a_message_begins_a_line_of_the_log():
-    from woodpecker.cli.serving import LogLines
+    from woodpecker.cli.common.serving import LogLines
 
     try:
         raise ValueError(ODD)

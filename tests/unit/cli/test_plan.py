@@ -7,8 +7,8 @@ import json
 import pytest
 from typer.testing import CliRunner
 
+from woodpecker.cli.log.plan import parse_size
 from woodpecker.cli.main import app
-from woodpecker.cli.plan import parse_size
 
 
 def run(*arguments: str):

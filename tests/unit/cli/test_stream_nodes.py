@@ -8,8 +8,8 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.cli import stream_nodes
-from woodpecker.cli.cluster import node_state
+from woodpecker.cli.cluster import stream_nodes
+from woodpecker.cli.cluster.assignments import node_state
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord

@@ -14,14 +14,14 @@ from tests.unit.cli.kit import Cli
 from tests.unit.streaming.client.kit import serving
 from typer.testing import CliRunner
 
-from woodpecker.app_streaming import service_addresses
-from woodpecker.cli.cluster import transaction_state
-from woodpecker.cli.consuming import end_of, start_of
-from woodpecker.cli.feed import Feed
+from woodpecker.app.streaming import service_addresses
+from woodpecker.cli.channel.message_output import end_of, start_of
+from woodpecker.cli.channel.produce import Form
+from woodpecker.cli.channel.records import as_object, key_in, line_of, message_from_json
+from woodpecker.cli.channel.sender import Request, in_transaction
+from woodpecker.cli.cluster.assignments import transaction_state
+from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.main import app
-from woodpecker.cli.produce import Form
-from woodpecker.cli.producing import Request, in_transaction
-from woodpecker.cli.stream_records import as_object, key_in, line_of, message_from_json
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.core.values import Position

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from woodpecker.cli.supervisor import Supervisor
+from woodpecker.cli.common.systemd import Supervisor
 
 
 async def test_ready_then_the_watchdog_then_the_end(tmp_path, monkeypatch) -> None:

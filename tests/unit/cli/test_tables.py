@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from tests.unit.cli.kit import Cli
 
-from woodpecker.cli.tables import table_lines
+from woodpecker.cli.common.tables import table_lines
 
 HEAD = ("node", "state", "why")
 ROWS = [("stream-1", 7, "waits for pchannel 3 to be given up by stream-2"), ("b", 12, None)]

@@ -10,7 +10,7 @@ import typer
 from tests.unit.cli.kit import Cli
 from typer.testing import CliRunner
 
-from woodpecker.cli.commands import GLOBALS, arguments_last
+from woodpecker.cli.common.commands import GLOBALS, arguments_last
 from woodpecker.cli.main import app
 
 COMMAND = typer.main.get_command(app)
@@ -32,7 +32,7 @@ COMMANDS = _commands(COMMAND)
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_takes_the_global_options(path: str) -> None:
     names = {parameter.name for parameter in COMMANDS[path].params}
-    assert names >= set(GLOBALS), f"register `{path}` by woodpecker.cli.commands.Group"
+    assert names >= set(GLOBALS), f"register `{path}` by woodpecker.cli.common.commands.Group"
 
 
 def test_options_on_both_sides_of_a_command(cli: Cli) -> None:

@@ -9,8 +9,8 @@ from tests.unit.cli.kit import Cli
 from typer.testing import CliRunner
 
 import woodpecker as wp
+from woodpecker.app.store.urls import as_url
 from woodpecker.cli.main import app
-from woodpecker.store_urls import as_url
 
 WRITING = [
     ("append", "x", __file__),

@@ -10,10 +10,10 @@ import pytest
 from tests.unit.cli.kit import Cli
 from typer.testing import CliRunner
 
-from woodpecker.cli import serving
+from woodpecker.cli.common import serving
 from woodpecker.cli.main import app
 from woodpecker.config import SETTINGS
-from woodpecker.server.streaming import ProcessSettings, alone_with
+from woodpecker.server.roles.streaming import ProcessSettings, alone_with
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.standalone import BUCKET_SETTINGS
 

@@ -4,14 +4,14 @@ import pytest
 from tests.unit.kafka.memory_log import MemoryLog
 
 from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.context import Tools
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.kafka.session import Session
-from woodpecker.kafka.tools import Tools
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.streaming.auth.authorizer import Guard
 from woodpecker.streaming.core.access import Rules
-from woodpecker.streaming.guard import Guard
 
 
 @pytest.fixture

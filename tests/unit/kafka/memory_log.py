@@ -7,6 +7,8 @@ import itertools
 from dataclasses import dataclass, field
 from typing import Any
 
+from woodpecker.codec.kafka_records import read_head, unpack
+from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.ports import (
     BatchRules,
     Fetched,
@@ -17,8 +19,6 @@ from woodpecker.kafka.ports import (
     TimedOffset,
     Topic,
 )
-from woodpecker.kafka.records import read_head, unpack
-from woodpecker.kafka.tools import BrokerAddress
 from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
 
 NODE = "node-1"

@@ -8,26 +8,26 @@ import itertools
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from woodpecker import app
+from woodpecker.app import client
+from woodpecker.codec.kafka_records import Record, head_with, pack, read_head, unpack
+from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.context import BrokerAddress, Tools
 from woodpecker.kafka.coordinator import Coordinator
-from woodpecker.kafka.records import Record, head_with, pack, read_head, unpack
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.session import Session
-from woodpecker.kafka.settings import DELETE, SET, TOPIC
-from woodpecker.kafka.tools import BrokerAddress, Tools
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.tables import decode
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.client.topics import ChannelTopics, ask_home
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Quota
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.kafka.groups import LedGroups
-from woodpecker.streaming.node.kafka.partitions import LedPartitions
 from woodpecker.testing.virtual import VirtualRuntime
 
 API_OF = {api.request: api for api in APIS.values()}
@@ -219,7 +219,7 @@ async def service_on(store):
 
 
 def a_store():
-    return app.connect("memory://", runtime=VirtualRuntime(1), background=False)
+    return client.connect("memory://", runtime=VirtualRuntime(1), background=False)
 
 
 @asynccontextmanager

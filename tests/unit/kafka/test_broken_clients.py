@@ -11,9 +11,9 @@ import struct
 import pytest
 from tests.unit.kafka.wire.test_goldens import _make
 
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka import connection
 from woodpecker.kafka.connection import FRAME_MAX_BYTES, HELD_MAX_COUNT
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic

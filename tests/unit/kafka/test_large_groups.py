@@ -12,7 +12,7 @@ from woodpecker.kafka.ports import Reason, Refused
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.column import decode_column, encode_column
-from woodpecker.streaming.core.facts import Rebalance, StreamColumn
+from woodpecker.streaming.core.batch_meta import Rebalance, StreamColumn
 from woodpecker.streaming.core.groups import Generation, Member
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -12,8 +12,11 @@ import pytest
 import zstandard
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
+from woodpecker.codec import kafka_compression
+from woodpecker.codec import kafka_records as records
 from woodpecker.errors import Corrupt, Unavailable
-from woodpecker.kafka import codecs, connection, records
+from woodpecker.kafka import connection
+from woodpecker.kafka.backend.fetcher import Fetching
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
@@ -21,7 +24,6 @@ from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.oversized import OversizedRequest
 from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.streaming.node.kafka.fetching import Fetching
 from woodpecker.streaming.unpacking import UNREADABLE, unpacked
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -52,7 +54,7 @@ def compressed(plain, name):
     data = bytearray(plain[: records.HEAD.size] + compress(plain[records.HEAD.size :]))
     struct.pack_into(">i", data, 8, len(data) - 12)
     struct.pack_into(">h", data, 21, codec)
-    struct.pack_into(">I", data, 17, codecs.crc32c(data[21:]))
+    struct.pack_into(">I", data, 17, kafka_compression.crc32c(data[21:]))
     return bytes(data)
 
 
@@ -65,18 +67,20 @@ def bomb():
 def test_the_uncompressed_size_is_judged_to_the_byte(name):
     codec, compress = COMPRESSORS[name]
     data = memoryview(compress(bytes(1_000_000)))
-    assert codecs.exceeds(codec, data, 999_999)
-    assert not codecs.exceeds(codec, data, 1_000_000)
+    assert kafka_compression.exceeds(codec, data, 999_999)
+    assert not kafka_compression.exceeds(codec, data, 1_000_000)
     for size in range(min(len(data), 40)):
-        assert not codecs.exceeds(codec, data[:size], 1 << 32), "damage is not a matter of size"
+        assert not kafka_compression.exceeds(codec, data[:size], 1 << 32), (
+            "damage is not a matter of size"
+        )
 
 
 @pytest.mark.parametrize("name", COMPRESSORS)
 def test_an_ordinary_batch_is_not_decompressed_to_judge_it(name, monkeypatch):
     codec, compress = COMPRESSORS[name]
     data = compress(b"".join(b"order %d;" % (n * 7919) for n in range(60_000)))
-    monkeypatch.setattr(codecs, "decompress", None)
-    assert not codecs.exceeds(codec, memoryview(data), records.UNPACKED_MAX_BYTES)
+    monkeypatch.setattr(kafka_compression, "decompress", None)
+    assert not kafka_compression.exceeds(codec, memoryview(data), records.UNPACKED_MAX_BYTES)
 
 
 @on_virtual_time

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import struct
 
-from woodpecker.kafka import membership, producing
-from woodpecker.kafka.codecs import crc32c
+from woodpecker.codec.kafka_compression import crc32c
+from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.kafka.api import membership
+from woodpecker.kafka.api import produce as producing
 from woodpecker.kafka.ports import Reason, Refused
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FindCoordinatorRequest,

@@ -8,8 +8,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from woodpecker.codec.kafka_records import (
+    BadBatch,
+    Record,
+    check,
+    head_with,
+    pack,
+    read_head,
+    unpack,
+)
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.records import BadBatch, Record, check, head_with, pack, read_head, unpack
 from woodpecker.kafka.wire.errors import Error
 
 pytest.importorskip("aiokafka")

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
-from woodpecker.kafka import records
-from woodpecker.kafka.settings import TOPIC
+from woodpecker.codec import kafka_records
+from woodpecker.kafka.api.configs import TOPIC
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.virtual import on_virtual_time
@@ -112,7 +112,7 @@ async def test_log_append_time_replaces_the_times_of_the_producer():
         assert (await client.offset("t", times[0] + 1)).offset == 2
         partition = await service.tools.partitions.open("t", 0)
         stored = (await partition.fetch(0, 1, 0)).batches[0].data
-        assert records.check(memoryview(stored)).attributes == 0x08, "with a right checksum"
+        assert kafka_records.check(memoryview(stored)).attributes == 0x08, "with a right checksum"
 
 
 @pytest.mark.parametrize(
@@ -132,8 +132,10 @@ async def test_the_bounds_on_timestamps_apply_to_every_record(settings, shift_ms
         client = service.connect()
         await client.create("t", settings)
         now_ms = service.runtime.now_us() // 1000
-        both = [records.Record(at, now_ms + at * shift_ms, None, b"v") for at in (0, 1)]
-        assert (await client.produce("t", records.pack(both, base_offset=0))).error_code == error
+        both = [kafka_records.Record(at, now_ms + at * shift_ms, None, b"v") for at in (0, 1)]
+        assert (
+            await client.produce("t", kafka_records.pack(both, base_offset=0))
+        ).error_code == error
 
 
 @on_virtual_time

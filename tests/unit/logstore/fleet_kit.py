@@ -18,7 +18,7 @@ from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Options
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.logstore.keeper import NodeKeeper
+from woodpecker.logstore.maintenance import NodeKeeper
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.metadata.catalog import Catalog
@@ -118,7 +118,7 @@ class Fleet:
         return self._open(name).env
 
     async def start(self, name: str, *, zone: str = "") -> Process:
-        """A node, in the order of ``server/logstore.py``."""
+        """A node, in the order of ``server/roles/logstore.py``."""
         process = self._open(name)
         disk = self.disks.setdefault(name, SimDisk(random.Random(0), capacity_bytes=64 << 20))
         settings = NodeSettings(node=name, file_bytes=FILE_BYTES, keep_free_bytes=0, zone=zone)

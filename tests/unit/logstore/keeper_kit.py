@@ -20,7 +20,7 @@ from woodpecker.core.manifest import Ensemble, Manifest, Member, Options, Place,
 from woodpecker.core.replica import Identity
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.logstore.base import HeldSegment, Unsealed
-from woodpecker.logstore.keeper import NodeKeeper
+from woodpecker.logstore.maintenance import NodeKeeper
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.observability.base import SILENT

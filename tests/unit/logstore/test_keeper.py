@@ -21,9 +21,9 @@ from woodpecker.core.keeping import ABSENT_MS, FORGET_ALL, SEAL_STEP_MS
 from woodpecker.core.manifest import End, Manifest, Segment
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.errors import Conflict, Fenced, InvalidRequest, NotFound
-from woodpecker.logstore import keeper as keeper_module
+from woodpecker.logstore import maintenance as keeper_module
 from woodpecker.logstore import objects
-from woodpecker.logstore.keeper import (
+from woodpecker.logstore.maintenance import (
     HURRIED_SWEEP_MS,
     JOBS,
     LARGE_JOBS,

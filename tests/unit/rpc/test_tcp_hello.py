@@ -19,7 +19,6 @@ from tests.unit.rpc.wire_kit import (
     served,
 )  # fmt: skip
 
-from woodpecker.access import Access, make_access
 from woodpecker.codec.messages import (
     Append,
     Challenge,
@@ -32,9 +31,10 @@ from woodpecker.codec.messages import (
     Welcome,
 )  # fmt: skip
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.keyring import LOOK_MS
 from woodpecker.rpc import hello
-from woodpecker.rpc.porch import Porch
+from woodpecker.rpc.credentials import Access, make_access
+from woodpecker.rpc.handshake_limiter import Porch
+from woodpecker.rpc.keyring import LOOK_MS
 from woodpecker.rpc.tcp import serve, split_address
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
 from woodpecker.testing.conformance.transport import TARGET, Node

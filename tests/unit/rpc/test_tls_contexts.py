@@ -8,8 +8,8 @@ import threading
 
 import pytest
 
-from woodpecker.access import Access
 from woodpecker.rpc import tls
+from woodpecker.rpc.credentials import Access
 from woodpecker.testing.servers.certificates import make_certificates
 
 

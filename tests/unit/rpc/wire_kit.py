@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 
-from woodpecker.access import Access
 from woodpecker.codec.frames import Frame, Parser, encode
 from woodpecker.codec.messages import AnyMessage, Hello, Ping, Welcome
 from woodpecker.rpc import hello
+from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp import TcpTransport, serve
 from woodpecker.runtime.runtime import SystemRuntime

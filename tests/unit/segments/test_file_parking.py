@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from woodpecker.core.ids import State
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import Fenced, NotWritten
+from woodpecker.host.direct_file import DataFile
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.segments.file import recovery as file_recovery
 from woodpecker.segments.file.store import FileSegments

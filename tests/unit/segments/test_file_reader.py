@@ -15,8 +15,8 @@ import pytest
 import woodpecker
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import FilePlace, Segment
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable
+from woodpecker.host.direct_file import DataFile
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.segments.file import append as file_append
 from woodpecker.segments.file import index as file_index

@@ -17,8 +17,8 @@ import pytest
 
 import woodpecker
 from woodpecker.core.file_rules import INLINE_MAX_BYTES, UNIT_BYTES, Pace
-from woodpecker.direct_file import DataFile, make_buffer
 from woodpecker.errors import Fenced, NotWritten, OutcomeUnknown, Unavailable
+from woodpecker.host.direct_file import DataFile, make_buffer
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.threads import Lane, Threads
 from woodpecker.segments.file import append as file_append

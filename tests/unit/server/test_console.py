@@ -6,7 +6,7 @@ import pytest
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import Load, NodeRecord
-from woodpecker.server.console import door
+from woodpecker.server.console import origin_check
 from woodpecker.server.console.attention import needs_of, survival_of
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
@@ -18,20 +18,20 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
     "host", ["localhost", "localhost:80", "127.0.0.1:7302", "[::1]:7302", "10.0.0.7", "a.localhost"]
 )
 def test_names_that_nobody_else_can_point_here_are_let_in(host: str) -> None:
-    assert door.why_not("GET", {"host": host}) == ""
-    assert door.why_not("POST", {"host": host, "origin": f"http://{host}"}) == ""
+    assert origin_check.why_not("GET", {"host": host}) == ""
+    assert origin_check.why_not("POST", {"host": host, "origin": f"http://{host}"}) == ""
 
 
 @pytest.mark.parametrize("host", ["", "evil.example", "localhost.evil.example", "[", "1.2.3.4.5"])
 def test_other_names_are_not(host: str) -> None:
-    assert "reached by an address" in door.why_not("GET", {"host": host})
+    assert "reached by an address" in origin_check.why_not("GET", {"host": host})
 
 
 def test_links_from_elsewhere_lead_here_but_nothing_else_does() -> None:
     headers = {"host": "localhost", "sec-fetch-site": "cross-site"}
-    assert door.why_not("GET", {**headers, "sec-fetch-mode": "navigate"}) == ""
-    assert door.why_not("POST", {**headers, "sec-fetch-mode": "navigate"})
-    assert door.why_not("GET", headers)
+    assert origin_check.why_not("GET", {**headers, "sec-fetch-mode": "navigate"}) == ""
+    assert origin_check.why_not("POST", {**headers, "sec-fetch-mode": "navigate"})
+    assert origin_check.why_not("GET", headers)
 
 
 def _node(name: str, **facts: object) -> NodeInfo:

@@ -8,7 +8,7 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.server.child import JournalChild, Word
+from woodpecker.server.roles.journal_child import JournalChild, Word
 
 
 class Metrics(BaseHTTPRequestHandler):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.server.kafka import near
+from woodpecker.server.roles.kafka import near
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import woodpecker as wp
+from woodpecker.app.store.urls import public_metadata_url, public_store_url
 from woodpecker.config import load
 from woodpecker.core.membership import NodeState
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
@@ -22,8 +23,7 @@ from woodpecker.logstore import disk_writes
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.node_session import NodeSession
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.server.logstore import Service, ServiceSettings, make_settings
-from woodpecker.store_urls import public_metadata_url, public_store_url
+from woodpecker.server.roles.logstore import Service, ServiceSettings, make_settings
 
 FLAGS = {"listen": "127.0.0.1:0", "http": "127.0.0.1:0", "journal_file_bytes": "1048576"}
 

@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 import pytest
 
 import woodpecker as wp
-from woodpecker.app_streaming import access_of
+from woodpecker.app.streaming import access_of
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.streaming.auth.authorizer import Caller
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Rules, User, Who
-from woodpecker.streaming.guard import Caller
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork

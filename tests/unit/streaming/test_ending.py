@@ -10,14 +10,14 @@ import woodpecker as wp
 from woodpecker.errors import Unavailable
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.streaming.auth.audit import Trail
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.core.events import Event
 from woodpecker.streaming.core.refusals import Class, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello
-from woodpecker.streaming.node.runs import Runs
-from woodpecker.streaming.node.tail import TailBudget
+from woodpecker.streaming.node.read.runs import Runs
+from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.store_proof import ProvenDialer
-from woodpecker.streaming.trail import Trail
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import ports, requests
+from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard
+from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import MEMBER, Rules, Who
 from woodpecker.streaming.core.refusals import Class, Refused
-from woodpecker.streaming.gate import JUDGED_THERE, ask_as
-from woodpecker.streaming.guard import CALLER, Caller, Guard
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 CHANNELS = [

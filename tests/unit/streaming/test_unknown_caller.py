@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import requests
+from woodpecker.streaming.auth.authorizer import Guard
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Rules
-from woodpecker.streaming.guard import Guard
 from woodpecker.streaming.transport.services import Services, StreamKind
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

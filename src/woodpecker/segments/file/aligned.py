@@ -6,7 +6,7 @@ from collections import deque
 from mmap import mmap
 
 from woodpecker.core.file_rules import UNIT_BYTES, padded
-from woodpecker.direct_file import HUGE_BYTES, DataFile, make_buffer
+from woodpecker.host.direct_file import HUGE_BYTES, DataFile, make_buffer
 
 BUFFER_BYTES = 4 << 20
 SMALL_BYTES = (64 << 10) + UNIT_BYTES  # a block that may be synced inline, with its padding

@@ -24,7 +24,7 @@ from woodpecker.core.file_rules import (
     after,
     padded,
 )
-from woodpecker.direct_file import DataFile
+from woodpecker.host.direct_file import DataFile
 from woodpecker.runtime.threads import Threads
 from woodpecker.segments.file.aligned import Buffers
 from woodpecker.segments.file.index import Index

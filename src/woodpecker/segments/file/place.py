@@ -18,8 +18,8 @@ from pathlib import Path
 
 from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.filesystems import LOCAL_FILE_SYSTEMS, file_system_of
-from woodpecker.ownership import fit_directory, fit_in
+from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, file_system_of
+from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.runtime.runtime import Runtime
 
 _MACHINE_ID = Path("/etc/machine-id")

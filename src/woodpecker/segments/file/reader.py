@@ -11,8 +11,8 @@ from typing import TypeVar
 from woodpecker.codec.block import Block, BlockHeader
 from woodpecker.core.file_rules import Position, padded
 from woodpecker.core.ids import State
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable
+from woodpecker.host.direct_file import DataFile
 from woodpecker.runtime.threads import Lane
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.file.index import Index

@@ -33,8 +33,8 @@ from woodpecker.core.file_rules import (
 )
 from woodpecker.core.manifest import End, Segment
 from woodpecker.core.register import BlockFacts
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import Corrupt, Unavailable
+from woodpecker.host.direct_file import DataFile
 from woodpecker.segments.base import Recovered
 from woodpecker.segments.file.aligned import Window
 from woodpecker.segments.file.side import Hint, SideFile, SideFileOwner

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from woodpecker.direct_file import DataFile
 from woodpecker.errors import Corrupt
-from woodpecker.ownership import fit_directory
+from woodpecker.host.direct_file import DataFile
+from woodpecker.host.permissions import fit_directory
 from woodpecker.segments.file.place import make_directory, sync_directory
 from woodpecker.segments.file.recovery import try_lock
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from zlib import crc32
 
 from woodpecker.core.file_rules import Position
-from woodpecker.ownership import fit_in
+from woodpecker.host.permissions import fit_in
 
 PAGE_BYTES = 4096
 _MAGIC = b"WPSIDE1\n"

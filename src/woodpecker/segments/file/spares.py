@@ -20,7 +20,7 @@ from typing import NamedTuple
 from woodpecker.codec.header import MAGIC
 from woodpecker.core import spares as rules
 from woodpecker.core.file_rules import UNIT_BYTES
-from woodpecker.direct_file import DataFile
+from woodpecker.host.direct_file import DataFile
 
 _PLAIN = "user.woodpecker.plain"
 _UNIT_WORDS = UNIT_BYTES // len(MAGIC)

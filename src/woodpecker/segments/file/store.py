@@ -15,10 +15,10 @@ from typing import TypeVar
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.core.spares import KEEP_MS
-from woodpecker.direct_file import NO_ROOM, DataFile
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Unavailable
-from woodpecker.filesystems import IN_PLACE_FILE_SYSTEMS
-from woodpecker.ownership import fit_directory, fit_in
+from woodpecker.host.direct_file import NO_ROOM, DataFile
+from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS
+from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
 from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef

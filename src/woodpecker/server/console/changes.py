@@ -8,18 +8,18 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from woodpecker.cli.consuming import start_of
-from woodpecker.cli.groups import partition_of, place_of
+from woodpecker.cli.channel.groups import partition_of, place_of
+from woodpecker.cli.channel.message_output import start_of
 from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
+from woodpecker.server.console.backend import Sight
 from woodpecker.server.console.commands import run
-from woodpecker.server.console.gate import VISITOR
 from woodpecker.server.console.groups import admin_of
-from woodpecker.server.console.sight import Sight
+from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.client.standing import SubscriptionState
+from woodpecker.streaming.client.subscription_admin import SubscriptionState
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.values import Position
 

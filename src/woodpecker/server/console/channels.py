@@ -7,8 +7,8 @@ import shlex
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
+from woodpecker.server.console.backend import Sight
 from woodpecker.server.console.messages import place_text
-from woodpecker.server.console.sight import Sight
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo

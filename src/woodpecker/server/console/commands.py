@@ -8,9 +8,9 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from woodpecker.access import Access
 from woodpecker.errors import Unavailable
-from woodpecker.server.console.sight import View
+from woodpecker.rpc.credentials import Access
+from woodpecker.server.console.backend import View
 
 LIMIT_S = 25.0
 

@@ -7,8 +7,8 @@ import msgspec
 from woodpecker.errors import Unavailable
 from woodpecker.server.console.answers import Findings
 from woodpecker.server.console.asked import Asked
+from woodpecker.server.console.backend import Sight
 from woodpecker.server.console.commands import run
-from woodpecker.server.console.sight import Sight
 
 
 async def examine(sight: Sight, _: Asked) -> Findings:

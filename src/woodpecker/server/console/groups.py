@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from woodpecker.app_streaming import access_of, kafka_addresses, make_dialer
+from woodpecker.app.streaming import access_of, kafka_addresses, make_dialer
 from woodpecker.errors import Unavailable
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import client_context
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.gate import visiting_user
-from woodpecker.server.console.sight import Sight
+from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.login import visiting_user
 from woodpecker.streaming.store_proof import of_other_stores
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from woodpecker.core.service_logs import may_be_used
 from woodpecker.errors import NotFound
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Listing, Named, ReadingLog
+from woodpecker.server.console.backend import Sight
 from woodpecker.server.console.messages import text_of
-from woodpecker.server.console.sight import Sight
-from woodpecker.streaming import trail
+from woodpecker.streaming.auth import audit
 
 MOST_SEGMENTS = 500
 READ_AT_ONCE = 16
@@ -69,7 +69,7 @@ async def describe_log(sight: Sight, asked: Named) -> answers.LogDetail:
 async def read_entries(sight: Sight, asked: ReadingLog) -> answers.Entries:
     """Entries of a log from a seq on, or the newest ones"""
     # The logs of pchannels and the audit trail hold the messages and names of all channels.
-    if may_be_used(asked.name) or asked.name.startswith(trail.PREFIX):
+    if may_be_used(asked.name) or asked.name.startswith(audit.PREFIX):
         sight.reception.check_reads_everything(asked.name)
     client = await sight.store()
     log = await client.open_log(asked.name)

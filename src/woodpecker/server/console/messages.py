@@ -9,11 +9,11 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from woodpecker.cli.consuming import start_of
+from woodpecker.cli.channel.message_output import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
-from woodpecker.server.console.sight import Sight
+from woodpecker.server.console.backend import Sight
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import Position, Where

@@ -8,7 +8,7 @@ from contextlib import suppress
 from prometheus_client import CollectorRegistry
 
 from woodpecker import __version__
-from woodpecker.cli.cluster import node_state
+from woodpecker.cli.cluster.assignments import node_state
 from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
@@ -18,7 +18,7 @@ from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
-from woodpecker.server.console.sight import Sight
+from woodpecker.server.console.backend import Sight
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 RECORDS_MS = 10_000.0

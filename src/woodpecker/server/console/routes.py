@@ -21,8 +21,8 @@ from woodpecker.server.console import (
     messages,
     overview,
 )
-from woodpecker.server.console.gate import VISITOR
-from woodpecker.server.console.sight import Sight
+from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.core.access import Right
 
 ROOT = "/api/v1"

@@ -26,12 +26,12 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.server.console import door
+from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
-from woodpecker.server.console.gate import VISITOR, TurnedAway, Visitor, visiting_user
+from woodpecker.server.console.backend import Sight, View
+from woodpecker.server.console.login import VISITOR, TurnedAway, Visitor, visiting_user
 from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.routes import ROOT, ROUTES, STREAM_TYPE, Route, document
-from woodpecker.server.console.sight import Sight, View
 from woodpecker.server.http import Page, Request, Stream
 from woodpecker.streaming.core.access import Right, possible_topic
 from woodpecker.streaming.requests import Locate
@@ -91,7 +91,7 @@ class Console:
     def answer(self, request: Request) -> Page | Stream:
         """See ``Site``."""
         try:
-            why_not = door.why_not(request.method, request.headers) or self._closed
+            why_not = origin_check.why_not(request.method, request.headers) or self._closed
             if why_not:
                 return _problem(403, "denied", why_not)
             if request.path == ROOT or request.path.startswith(f"{ROOT}/"):

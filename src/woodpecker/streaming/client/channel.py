@@ -9,8 +9,8 @@ from typing import Any, Literal, overload
 
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
-from woodpecker.streaming.client.consuming import ConsumeLane
 from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message, Tick, TickSignal, as_where
@@ -28,9 +28,9 @@ from woodpecker.streaming.client.places import (
     parse_start,
     parse_stop,
 )
+from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.producing import ProduceLane
-from woodpecker.streaming.client.standing import Lag, Standing, SubscriptionState, sum_of
+from woodpecker.streaming.client.subscription_admin import Lag, Standing, SubscriptionState, sum_of
 from woodpecker.streaming.client.subscriptions import Subscription
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
 from woodpecker.streaming.core.values import ANYTHING, Position, Where

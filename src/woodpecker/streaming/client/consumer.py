@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from woodpecker.codec.kafka_compression import is_installed
 from woodpecker.errors import WoodpeckerError
-from woodpecker.kafka.codecs import is_installed
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.places import start_at
 from woodpecker.streaming.client.wakeup import Wakeup

@@ -10,8 +10,8 @@ from typing import Generic, Self, TypeVar, cast
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.runtime.closing import Closing
 from woodpecker.runtime.threads import post
+from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked, Consumer, Delivery
-from woodpecker.streaming.client.consuming import ConsumeLane
 from woodpecker.streaming.client.messages import Message, TickSignal
 
 Item = TypeVar("Item", bound=Message | TickSignal)

@@ -8,7 +8,7 @@ from typing import Any
 
 from woodpecker.errors import Aborted, WoodpeckerError
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.flight import NO_TXN
+from woodpecker.streaming.client.in_flight import NO_TXN
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.session import Session
 from woodpecker.streaming.core.values import Position

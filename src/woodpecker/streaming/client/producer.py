@@ -28,7 +28,7 @@ from woodpecker.streaming.client.messages import (
     as_message,
     checked_size,
 )
-from woodpecker.streaming.client.producing import ProduceLane
+from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.session import Result, Session
 from woodpecker.streaming.client.transactions import Transaction
 from woodpecker.streaming.core.values import Position

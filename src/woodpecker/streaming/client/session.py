@@ -9,11 +9,11 @@ from enum import Enum, auto
 from typing import Any
 
 from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, WoodpeckerError
+from woodpecker.streaming.client.byte_semaphore import Room
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import as_error, unknown, unwritten
-from woodpecker.streaming.client.flight import NO_TXN, Draft, Flight
+from woodpecker.streaming.client.in_flight import NO_TXN, Draft, Flight
 from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
-from woodpecker.streaming.client.room import Room
 from woodpecker.streaming.core.refusals import Class, Refusal
 from woodpecker.streaming.core.values import Position, positions
 from woodpecker.streaming.frames import Ack, Attach, Attached

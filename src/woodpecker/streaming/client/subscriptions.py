@@ -23,8 +23,8 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
-from woodpecker.streaming.client.consuming import ConsumeLane
 from woodpecker.streaming.client.deliveries import Deliveries
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.messages import Message

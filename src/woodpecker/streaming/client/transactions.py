@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from woodpecker.errors import Aborted, Closed, InvalidRequest, WoodpeckerError
-from woodpecker.streaming.client.flight import NO_TXN
+from woodpecker.streaming.client.in_flight import NO_TXN
 from woodpecker.streaming.client.messages import (
     Item,
     Message,

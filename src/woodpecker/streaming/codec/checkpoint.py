@@ -20,7 +20,7 @@ from xxhash import xxh3_128
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.rows import from_wire, to_wire
-from woodpecker.streaming.core.facts import TableLimits
+from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import Marks
 

@@ -1,7 +1,7 @@
 """Stream columns as bytes, and the entry headers that carry keys and types.
 
 A column is one byte of format, one of kind (0x80: who does not know it must not go on), and a msgpack
-array: term, tick limit, low, vcid, then the fields of its kind in the order of ``core/facts.py``, and behind
+array: term, tick limit, low, vcid, then the fields of its kind in the order of ``core/batch_meta.py``, and behind
 them the first offset, if it delivers anything. Fields may be added at the end where passing over them does no harm.
 """
 
@@ -16,8 +16,8 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import facts
-from woodpecker.streaming.core.facts import Body, StreamColumn
+from woodpecker.streaming.core import batch_meta
+from woodpecker.streaming.core.batch_meta import Body, StreamColumn
 from woodpecker.streaming.core.values import Properties
 
 FORMAT = 1
@@ -52,13 +52,13 @@ class _Data(_Head):
     entries: _Number
     keep_alive_ms: _Number
     type: str
-    offset: _Optional = facts.NO_OFFSET
+    offset: _Optional = batch_meta.NO_OFFSET
 
 
 class _Term(_Head):
     incarnation: str
     features: _Number
-    limits: facts.TableLimits
+    limits: batch_meta.TableLimits
 
 
 class _Create(_Head):
@@ -84,7 +84,7 @@ class _Broadcast(_Head):
     id: _Number
     floor: _Number
     type: str
-    offset: _Optional = facts.NO_OFFSET
+    offset: _Optional = batch_meta.NO_OFFSET
 
 
 class _Records(_Head):
@@ -124,8 +124,8 @@ class _Forget(_Head):
     vcids: tuple[_Number, ...]
 
 
-_WITH_ROWS = (facts.Commit, facts.Rebalance)
-_DELIVERING = (facts.Data, facts.Broadcast, facts.Records)
+_WITH_ROWS = (batch_meta.Commit, batch_meta.Rebalance)
+_DELIVERING = (batch_meta.Data, batch_meta.Broadcast, batch_meta.Records)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,23 +165,23 @@ def _values_of(getter: Callable[[Any], Any] | None, count: int) -> Callable[[Any
 
 _NULL = 10
 _KINDS = (
-    _kind(0 | REQUIRED, facts.Data, _Data),
-    _kind(1 | REQUIRED, facts.Term, _Term),
-    _kind(2 | REQUIRED, facts.Close),
-    _kind(3 | REQUIRED, facts.Limit),
-    _kind(4 | REQUIRED, facts.Create, _Create),
-    _kind(5 | REQUIRED, facts.Delete),
-    _kind(6 | REQUIRED, facts.Trim, _Trim),
-    _kind(7 | REQUIRED, facts.Grant, _Grant),
-    _kind(8 | REQUIRED, facts.AbortTxn, _AbortTxn),
-    _kind(9 | REQUIRED, facts.Broadcast, _Broadcast),
-    _kind(_NULL, facts.Null),
-    _kind(11 | REQUIRED, facts.Records, _Records),
-    _kind(12 | REQUIRED, facts.Cut, _Cut),
-    _kind(13 | REQUIRED, facts.Commit, _Commit),
-    _kind(14 | REQUIRED, facts.Rebalance, _Rebalance),
-    _kind(15 | REQUIRED, facts.Forget, _Forget),
-    _kind(16 | REQUIRED, facts.Keep, _Keep),
+    _kind(0 | REQUIRED, batch_meta.Data, _Data),
+    _kind(1 | REQUIRED, batch_meta.Term, _Term),
+    _kind(2 | REQUIRED, batch_meta.Close),
+    _kind(3 | REQUIRED, batch_meta.Limit),
+    _kind(4 | REQUIRED, batch_meta.Create, _Create),
+    _kind(5 | REQUIRED, batch_meta.Delete),
+    _kind(6 | REQUIRED, batch_meta.Trim, _Trim),
+    _kind(7 | REQUIRED, batch_meta.Grant, _Grant),
+    _kind(8 | REQUIRED, batch_meta.AbortTxn, _AbortTxn),
+    _kind(9 | REQUIRED, batch_meta.Broadcast, _Broadcast),
+    _kind(_NULL, batch_meta.Null),
+    _kind(11 | REQUIRED, batch_meta.Records, _Records),
+    _kind(12 | REQUIRED, batch_meta.Cut, _Cut),
+    _kind(13 | REQUIRED, batch_meta.Commit, _Commit),
+    _kind(14 | REQUIRED, batch_meta.Rebalance, _Rebalance),
+    _kind(15 | REQUIRED, batch_meta.Forget, _Forget),
+    _kind(16 | REQUIRED, batch_meta.Keep, _Keep),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}
@@ -196,11 +196,11 @@ def encode_column(column: StreamColumn) -> bytes:
     wire = (column.term, column.limit, column.low, column.vcid, *kind.values(body))
     if column.offset >= 0:
         wire = (*wire, column.offset)
-    elif isinstance(body, facts.Rebalance) and body.left is None:
+    elif isinstance(body, batch_meta.Rebalance) and body.left is None:
         wire = wire[:-1]
     try:
         data = _encode(wire)
-        if kind.body is not facts.Data:  # those were judged (core/admission.py)
+        if kind.body is not batch_meta.Data:  # those were judged (core/admission.py)
             kind.decode(data)  # encoding looks at no bounds, and what nobody can read ends the log
     except (OverflowError, UnicodeEncodeError, msgspec.MsgspecError) as error:
         raise InvalidRequest(f"stream column: {error}") from error
@@ -233,7 +233,7 @@ def decode_column(data: bytes, *, where: str = "column") -> StreamColumn:
     if kind.body in _WITH_ROWS:
         values = {name: rows.from_wire(value) for name, value in values.items()}
     body: Body = kind.body(**values)
-    offset = wire.offset if kind.body in _DELIVERING else facts.NO_OFFSET
+    offset = wire.offset if kind.body in _DELIVERING else batch_meta.NO_OFFSET
     return StreamColumn(
         term=wire.term, limit=wire.limit, low=wire.low, vcid=wire.vcid, body=body, offset=offset
     )

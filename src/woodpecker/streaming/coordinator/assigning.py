@@ -15,9 +15,9 @@ from dataclasses import replace
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.balancing import Balancer
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.coordinator.means import Means
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core import assignment
 from woodpecker.streaming.core.assignment import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Mapping
 
-from woodpecker.streaming.coordinator.means import Means
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core import balance
 from woodpecker.streaming.core.assignment import NodeLife

@@ -15,8 +15,8 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.coordinator.means import Means
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core import broadcasts
 from woodpecker.streaming.core.broadcasts import Deposed, Locks

@@ -20,8 +20,8 @@ from typing import TypeVar
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.coordinator.means import Means
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.coordinator.placing import Placing

@@ -17,13 +17,13 @@ from contextlib import suppress
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.coordinator.means import Means
 from woodpecker.streaming.core import fleet
 from woodpecker.streaming.core.assignment import HOLDING, NodeLife, Sight
 from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, Standing
-from woodpecker.streaming.core.hearing import SILENT_MS, is_lost
 from woodpecker.streaming.core.quotas import Use, together
+from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus

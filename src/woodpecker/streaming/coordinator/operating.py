@@ -8,7 +8,7 @@ from dataclasses import replace
 from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
-from woodpecker.streaming.coordinator.means import Means
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core.assignment import HOLDING
 from woodpecker.streaming.core.fleet import Node, Standing

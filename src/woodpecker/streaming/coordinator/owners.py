@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from woodpecker.core.backoff import delay_ms
-from woodpecker.streaming.coordinator.means import Means
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.core.records import Assignment, PchannelRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.requests import Request

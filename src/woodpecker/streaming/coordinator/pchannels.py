@@ -10,7 +10,7 @@ from functools import partial
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
-from woodpecker.streaming.coordinator.means import Means
+from woodpecker.streaming.coordinator.context import Means
 from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.metadata.store import Stored

@@ -25,19 +25,19 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
-from woodpecker.streaming.coordinator.leading import Office
-from woodpecker.streaming.coordinator.means import MakeLog, Means, Refuses, never
+from woodpecker.streaming.coordinator.context import MakeLog, Means, Refuses, never
+from woodpecker.streaming.coordinator.term import Office
 from woodpecker.streaming.core import election
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.core.hearing import SILENT_MS
+from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.frames import DiscoverDown, DiscoverUp
-from woodpecker.streaming.hearing import Ears
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.hold import Hold
+from woodpecker.streaming.metadata.heartbeat_session import Hold
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.ports import Dialer, Stream
+from woodpecker.streaming.reachability import Ears
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 

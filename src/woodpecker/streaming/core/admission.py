@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.facts import NO_TXN, Body, Data, Facts, StreamColumn
+from woodpecker.streaming.core.batch_meta import NO_TXN, Body, Data, Facts, StreamColumn
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Class, Refusal
 from woodpecker.streaming.core.tables import Result, Session, Txn

@@ -18,7 +18,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Broadcast,
     Cut,

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from woodpecker.core.membership import Sighting
-from woodpecker.streaming.core.hearing import is_lost
+from woodpecker.streaming.core.reachability import is_lost
 from woodpecker.streaming.core.records import CoordinatorRecord
 
 NOBODY = ""

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import offsets, tables
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     NO_OFFSET,
     AbortTxn,
     Body,

@@ -16,7 +16,7 @@ from woodpecker.streaming.core.admission import (
     Refuse,
     gone,
 )
-from woodpecker.streaming.core.facts import Records
+from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import follows
 from woodpecker.streaming.core.refusals import Class, Refusal

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Protocol
 
-from woodpecker.streaming.core.facts import Facts
+from woodpecker.streaming.core.batch_meta import Facts
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 
 APART_BYTES = 1 << 20  # of log between two marks of a channel

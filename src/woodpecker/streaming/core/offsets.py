@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.facts import Body, Broadcast, Data, Facts, Records
+from woodpecker.streaming.core.batch_meta import Body, Broadcast, Data, Facts, Records
 
 COUNTING = 2  # feature level from which on offsets are counted
 KEPT_BATCHES = (

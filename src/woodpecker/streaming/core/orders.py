@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.streaming.core.admission import Refuse, gone, open_txn
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
     Broadcast,

@@ -41,7 +41,7 @@ class CoordinatorRecord:
 class NodeRecord:
     """One streaming node, judged by observed change of ``beat``, never by comparing clocks.
 
-    ``host``: of a member of a cluster (``server/joining.py``), where it runs; "": it is none.
+    ``host``: of a member of a cluster (``server/roles/joining.py``), where it runs; "": it is none.
     ``ttl_ms``: as in ``CoordinatorRecord``.
     """
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.facts import Data, Facts
+from woodpecker.streaming.core.batch_meta import Data, Facts
 from woodpecker.streaming.core.values import Position
 
 KEPT_RESULTS = 16  # newest batches of a session whose results are kept for repeats

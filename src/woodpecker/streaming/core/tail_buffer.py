@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.facts import Facts
+from woodpecker.streaming.core.batch_meta import Facts
 
 Content = TypeVar("Content")
 

@@ -14,7 +14,7 @@ from woodpecker.errors import Conflict
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.metadata.hold import Hold
+from woodpecker.streaming.metadata.heartbeat_session import Hold
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 

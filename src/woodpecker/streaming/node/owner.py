@@ -1,7 +1,7 @@
 """One pchannel on this node: one task moves what is there towards the newest wish.
 
 ``core/owner.py`` decides; here its effects are carried out one after another, and the order to stop
-interrupts what is under way. ``life.py`` is what serves in between.
+interrupts what is under way. ``leader.py`` is what serves in between.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.node.checkpoints import Progress, fold_rest, load_checkpoint
-from woodpecker.streaming.node.index import OffsetIndex
-from woodpecker.streaming.node.life import Life, Tools
+from woodpecker.streaming.node.leader import Life, Tools
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
-from woodpecker.streaming.node.upkeep import Upkeep
+from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
+from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 
 RETRY_MS = 500.0
 PATIENCE_MS = 30_000.0  # with stores that are away, while opening

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from msgspec import structs
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.auth.authorizer import Guard
 from woodpecker.streaming.core.access import Quota, Rules, quotas_of
 from woodpecker.streaming.core.admission import Pressure
 from woodpecker.streaming.core.fold import Fold
@@ -25,7 +26,6 @@ from woodpecker.streaming.core.quotas import (
     share,
 )
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.guard import Guard
 
 TELL_MS = 1_000.0
 STALE_MS = 15_000.0  # without a coordinator for so long, each node counts alone

@@ -10,43 +10,43 @@ from typing import Any, TypeVar
 
 from woodpecker import Client, __version__
 from woodpecker.errors import WoodpeckerError
-from woodpecker.keyring import Keyring
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests
+from woodpecker.streaming.auth.authorizer import Guard
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import Guard
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.answers import (
+from woodpecker.streaming.node.channel_authorizer import Visitor
+from woodpecker.streaming.node.leader import Life, Tools
+from woodpecker.streaming.node.owner import PchannelOwner
+from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.consume_stream import Consumption
+from woodpecker.streaming.node.read.cursors import (
+    commit_cursor,
+    delete_cursor,
+    list_cursors,
+    open_cursor,
+)
+from woodpecker.streaming.node.read.tail import TailBudget
+from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.node.relay import Relay
+from woodpecker.streaming.node.sequencer import moved
+from woodpecker.streaming.node.statuses import Statuses
+from woodpecker.streaming.node.told_clock import ToldClock
+from woodpecker.streaming.node.unary_requests import (
     append_control,
     committed,
     describe_transaction,
     read_point,
     roll,
 )
-from woodpecker.streaming.node.consuming import Consumption
-from woodpecker.streaming.node.cursors import (
-    commit_cursor,
-    delete_cursor,
-    list_cursors,
-    open_cursor,
-)
-from woodpecker.streaming.node.life import Life, Tools
-from woodpecker.streaming.node.line import moved
-from woodpecker.streaming.node.owner import PchannelOwner
-from woodpecker.streaming.node.producing import Production
-from woodpecker.streaming.node.quotas import Quotas
-from woodpecker.streaming.node.refusing import refusal_from
-from woodpecker.streaming.node.relay import Relay
-from woodpecker.streaming.node.statuses import Statuses
-from woodpecker.streaming.node.tail import TailBudget
-from woodpecker.streaming.node.told_clock import ToldClock
-from woodpecker.streaming.node.visitor import Visitor
+from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings

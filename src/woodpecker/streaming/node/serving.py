@@ -9,10 +9,10 @@ from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.node.counting import Counts
-from woodpecker.streaming.node.line import Line
-from woodpecker.streaming.node.runs import Runs
-from woodpecker.streaming.node.tail import Tail
+from woodpecker.streaming.node.read.runs import Runs
+from woodpecker.streaming.node.read.tail import Tail
+from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.settings import StreamSettings
 
 

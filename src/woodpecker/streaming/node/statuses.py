@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.life import Tools
+from woodpecker.streaming.node.leader import Tools
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.ports import Stream

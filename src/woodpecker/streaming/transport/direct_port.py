@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.transport.direct import Direct

@@ -8,8 +8,8 @@ from typing import Any
 
 import grpc
 
-from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, server_context, state_of
 
 HEADER = "authorization"

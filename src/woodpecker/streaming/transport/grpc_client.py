@@ -12,10 +12,10 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from woodpecker.access import Access
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime

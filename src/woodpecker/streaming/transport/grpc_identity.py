@@ -7,12 +7,12 @@ import logging
 import grpc
 import grpc.aio
 
-from woodpecker.access import Access
 from woodpecker.core import passes
 from woodpecker.errors import InvalidRequest
-from woodpecker.keyring import Keyring
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.guard import BEARER, passes_of, token_of
+from woodpecker.streaming.auth.authorizer import BEARER, passes_of, token_of
 from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS
 
 _log = logging.getLogger("woodpecker.access")

@@ -13,15 +13,15 @@ import grpc
 import grpc.aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
-from woodpecker.keyring import Keyring
 from woodpecker.observability.refusals import Refusals
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import use_threads_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import CALLER, Caller, Guard
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS, server_credentials

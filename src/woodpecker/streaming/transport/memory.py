@@ -15,8 +15,8 @@ from typing import Any, Generic, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
+from woodpecker.streaming.auth.authorizer import CALLER, INSIDE, Caller
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.guard import CALLER, INSIDE, Caller
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.pipe import Pipe

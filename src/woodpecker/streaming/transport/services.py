@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from woodpecker.streaming.auth.authorizer import CALLER, Guard
+from woodpecker.streaming.auth.requests import ask_as, members_only
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.gate import ask_as, members_only
-from woodpecker.streaming.guard import CALLER, Guard
 from woodpecker.streaming.ports import (
     ASSIGNMENT_REQUESTS,
     HANDLER_REQUESTS,

@@ -14,7 +14,7 @@ from pathlib import Path
 import aiohttp
 
 from woodpecker.errors import NotFound, Unavailable
-from woodpecker.programs import MADE
+from woodpecker.host.programs import MADE
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 PACKAGE = "azurite@3.35.0"  # 3.36 and later need Node 22

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Self
 
 from woodpecker.direct_http import open_directly
-from woodpecker.programs import require_program
+from woodpecker.host.programs import require_program
 from woodpecker.testing.servers.certificates import Certificates
 from woodpecker.testing.servers.process import LOOPBACK, Host, free_port, wait_until_stopped
 
@@ -110,7 +110,7 @@ class EtcdCluster:
     Args:
         directory: data and logs go here.
         members: 1, 3 or 5.
-        binary: the etcd program; default: the first that ``woodpecker.programs`` finds.
+        binary: the etcd program; default: the first that ``woodpecker.host.programs`` finds.
         certificates: serve clients by TLS and ask for their certificates.
         host: where all members run.
     """

@@ -17,7 +17,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from woodpecker.programs import require_program
+from woodpecker.host.programs import require_program
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 BODY_MAX_BYTES = 256 * 1024 * 1024

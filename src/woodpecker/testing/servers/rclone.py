@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from woodpecker.programs import require_program
+from woodpecker.host.programs import require_program
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 

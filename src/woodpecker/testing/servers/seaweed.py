@@ -9,7 +9,7 @@ from pathlib import Path
 import aiohttp
 
 from woodpecker.errors import NotFound
-from woodpecker.programs import require_program, weed_alone
+from woodpecker.host.programs import require_program, weed_alone
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.url import parse_store_url

@@ -17,7 +17,7 @@ from woodpecker.codec.journal import RECORD_BYTES
 from woodpecker.core.manifest import Segment
 from woodpecker.core.membership import Load
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.logstore.keeper import NodeKeeper
+from woodpecker.logstore.maintenance import NodeKeeper
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.replay import disk_boot
 from woodpecker.logstore.settings import NodeSettings
@@ -171,7 +171,7 @@ class Fleet:
             world.fail("I8", f"node {machine.name} has ended and left tasks: {left}")
 
     async def _serve(self, node: SimNode, machine: Machine, parts: AsyncExitStack) -> None:
-        """As ``server/logstore.py`` does it; returns when the node is to end."""
+        """As ``server/roles/logstore.py`` does it; returns when the node is to end."""
         world, places = self.world, machine.places()
         disk = node.disk.open()
         parts.push_async_callback(disk.close)

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import structs
 
-from woodpecker.client import pump, retention, sealing, sessions, takeover, writer
+from woodpecker.client import group_committer, retention, sealing, sessions, takeover, writer
 from woodpecker.codec import endmark, keys
 from woodpecker.core import collect as collect_rules
 from woodpecker.core import commands, fence_walk, outcomes, transitions
@@ -130,7 +130,7 @@ def close_without_drain() -> Patches:
             return structs.replace(pipeline, mark=event.number), (Create(number=event.number),)
         return step(pipeline, event)
 
-    return [(pump.Pump, "drain", drain), (rules, "step", lax)]
+    return [(group_committer.Pump, "drain", drain), (rules, "step", lax)]
 
 
 @mutant("a live close puts its end mark before the closing CAS", "object")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.app.store.marker import check_store
 from woodpecker.client.environment import Environment
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest
@@ -16,13 +17,12 @@ from woodpecker.segments.base import SegmentStore
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.storage.base import ObjectStore
-from woodpecker.store_marker import check_store
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.wire import TracedTransport
 
 
 class Places:
-    """What ``app.py`` puts together for a real client. ``name``: by which the network knows it."""
+    """What ``app/client.py`` puts together for a real client. ``name``: by which the network knows it."""
 
     def __init__(
         self,

@@ -8,7 +8,14 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.client.flight import CUT_BYTES, IN_FLIGHT, Draft, Flight, Verdict, judge
+from woodpecker.streaming.client.in_flight import (
+    CUT_BYTES,
+    IN_FLIGHT,
+    Draft,
+    Flight,
+    Verdict,
+    judge,
+)
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.refusals import Class, Refusal
 

@@ -26,7 +26,7 @@ from woodpecker.streaming.codec.column import (
     entry_headers,
     split_headers,
 )
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
     Broadcast,

@@ -17,9 +17,9 @@ from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus
-from woodpecker.streaming.hearing import Ears
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.reachability import Ears
 from woodpecker.streaming.requests import (
     AppendControl,
     Assign,

@@ -16,7 +16,7 @@ from woodpecker.streaming.core.admission import (
     facts_of,
     judge,
 )
-from woodpecker.streaming.core.facts import Body, Close, Create, Facts, TableLimits, Term
+from woodpecker.streaming.core.batch_meta import Body, Close, Create, Facts, TableLimits, Term
 from woodpecker.streaming.core.features import FIRST
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.ticks import next_limit, start_of_term

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.core import orders
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Broadcast,
     Close,

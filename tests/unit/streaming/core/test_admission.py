@@ -9,7 +9,7 @@ from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.core.admission import Admit, Asked, Pressure, Refuse, Repeat
-from woodpecker.streaming.core.facts import AbortTxn, Delete, Facts, Grant, TableLimits
+from woodpecker.streaming.core.batch_meta import AbortTxn, Delete, Facts, Grant, TableLimits
 from woodpecker.streaming.core.refusals import Class
 from woodpecker.streaming.settings import StreamSettings
 

@@ -8,7 +8,7 @@ from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.facts import (
+from woodpecker.streaming.core.batch_meta import (
     Broadcast,
     Create,
     Delete,

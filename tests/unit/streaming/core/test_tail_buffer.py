@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core.facts import Facts, Null
+from woodpecker.streaming.core.batch_meta import Facts, Null
 from woodpecker.streaming.core.tail_buffer import SWEEP, TailBuffer
 
 

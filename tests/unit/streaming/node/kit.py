@@ -30,7 +30,7 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.life import Life
+from woodpecker.streaming.node.leader import Life
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings

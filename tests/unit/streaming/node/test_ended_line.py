@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.unit.streaming.node.test_line import Story
 
 from woodpecker.errors import OutcomeUnknown
-from woodpecker.streaming.core.facts import AbortTxn, Create, Data
+from woodpecker.streaming.core.batch_meta import AbortTxn, Create, Data
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -17,16 +17,16 @@ from tests.unit.streaming.node.kit import (
     produce,
 )
 
+from woodpecker.codec.kafka_records import Record, pack, unpack
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.ports import Connection, NewBatch, Reason, Refused
-from woodpecker.kafka.records import Record, pack, unpack
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.core import marks
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.node import index
-from woodpecker.streaming.node.kafka.partition import LedPartition
-from woodpecker.streaming.node.kafka.partitions import LedPartitions
+from woodpecker.streaming.node.upkeep import offset_index as index
 from woodpecker.streaming.requests import AppendControl
 from woodpecker.streaming.unpacking import spread
 from woodpecker.testing.virtual import on_virtual_time

@@ -10,14 +10,14 @@ from dataclasses import replace
 import pytest
 from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
+from woodpecker.kafka.backend import groups as driver
+from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.ports import GroupLog, Reason, Refused
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import groups as rules
 from woodpecker.streaming.core.groups import Committed, Generation
 from woodpecker.streaming.core.groups import Member as GroupMember
 from woodpecker.streaming.core.records import Counters
-from woodpecker.streaming.node.kafka import groups as driver
-from woodpecker.streaming.node.kafka.groups import LedGroups
 from woodpecker.testing.virtual import on_virtual_time
 
 MEMBERS = (GroupMember(id="m1", client="c", session_timeout_ms=10_000),)

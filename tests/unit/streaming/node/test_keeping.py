@@ -30,15 +30,15 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Class, Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
-from woodpecker.streaming.node import upkeep
-from woodpecker.streaming.node.checkpoints import (
+from woodpecker.streaming.node.owner import PchannelOwner
+from woodpecker.streaming.node.upkeep import scheduler
+from woodpecker.streaming.node.upkeep.checkpoints import (
     Progress,
     fold_rest,
     in_steps,
     load_checkpoint,
     name_of,
 )
-from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -133,7 +133,7 @@ async def test_what_cannot_be_saved_is_said_once_for_each_reason(
             raise Unavailable(why.format(next(room)))
 
         with monkeypatch.context() as full:
-            full.setattr(upkeep, "write_checkpoint", refuse)
+            full.setattr(scheduler, "write_checkpoint", refuse)
             await producing.put(b"a")
             await asyncio.sleep(60)
             assert caplog.text.count("no checkpoint or trim") == 1
@@ -141,7 +141,7 @@ async def test_what_cannot_be_saved_is_said_once_for_each_reason(
             await asyncio.sleep(60)
             assert caplog.text.count("no checkpoint or trim") == 2
         await asyncio.sleep(60)
-        monkeypatch.setattr(upkeep, "write_checkpoint", refuse)
+        monkeypatch.setattr(scheduler, "write_checkpoint", refuse)
         await producing.put(b"b")
         await asyncio.sleep(60)
         assert caplog.text.count("no checkpoint or trim") == 3

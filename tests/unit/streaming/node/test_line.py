@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
-from woodpecker.streaming.core.facts import Create, Grant, Limit, Term
+from woodpecker.streaming.core.batch_meta import Create, Grant, Limit, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Class, Refusal
 from woodpecker.streaming.core.ticks import Ticks
-from woodpecker.streaming.node.line import Line
+from woodpecker.streaming.node.sequencer import Line
 from woodpecker.testing.virtual import START_US, VirtualRuntime, on_virtual_time
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.parcels import Parcel, cost_of
+from woodpecker.streaming.node.read.outgoing_batches import Parcel, cost_of
 
 
 def test_every_credit_cuts_where_the_next_message_would_not_fit():

@@ -24,8 +24,8 @@ from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.core.refusals import Class, Refused
 from woodpecker.streaming.core.values import Start, StartForm
-from woodpecker.streaming.node.consuming import Consumption
-from woodpecker.streaming.node.producing import Production
+from woodpecker.streaming.node.read.consume_stream import Consumption
+from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -135,7 +135,7 @@ async def test_a_client_that_goes_takes_its_relayed_stream_along(is_cut: bool) -
 async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("woodpecker.streaming.node.producing.CREDIT_BYTES", 10_000)
+    monkeypatch.setattr("woodpecker.streaming.node.write.produce_stream.CREDIT_BYTES", 10_000)
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         (production,) = member.life._streams.values()
@@ -288,8 +288,8 @@ async def test_what_is_read_for_who_is_behind_counts_against_the_budget_of_the_n
 
 @on_virtual_time
 async def test_runs_are_shared_as_long_as_the_budget_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("woodpecker.streaming.node.runs.RUN_BYTES", 5000)
-    monkeypatch.setattr("woodpecker.streaming.node.runs.CACHE_BYTES", 12_000)
+    monkeypatch.setattr("woodpecker.streaming.node.read.runs.RUN_BYTES", 5000)
+    monkeypatch.setattr("woodpecker.streaming.node.read.runs.CACHE_BYTES", 12_000)
     async with one_node(tail_bytes=30_000) as (cluster, member):
         producing = await produce(cluster, member)
         for _ in range(60):

@@ -22,8 +22,8 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
-from woodpecker.streaming.node import retention
-from woodpecker.streaming.node.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep import retention
+from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 from woodpecker.testing.virtual import on_virtual_time, run
 
 

@@ -21,7 +21,7 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.refusals import Class, Refused
 from woodpecker.streaming.core.values import EndForm, Start, StartForm, Stop
-from woodpecker.streaming.node.pieces import pieces_of
+from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.testing.virtual import on_virtual_time
 
 

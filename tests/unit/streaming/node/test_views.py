@@ -21,8 +21,8 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.refusals import Class
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
-from woodpecker.streaming.node.parcels import parcel_of
-from woodpecker.streaming.node.pieces import Piece, pieces_of
+from woodpecker.streaming.node.read.log_batch import Piece, pieces_of
+from woodpecker.streaming.node.read.outgoing_batches import parcel_of
 from woodpecker.testing.virtual import on_virtual_time
 
 CHANNELS = (7, 8, 9)

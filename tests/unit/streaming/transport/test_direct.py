@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from woodpecker.access import Access
 from woodpecker.bench.processes import free_port
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Class, Refused

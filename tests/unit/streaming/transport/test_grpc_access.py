@@ -14,8 +14,8 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
     ProtoReflectionDescriptorDatabase,
 )
 
-from woodpecker.access import Access
 from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.refusals import Class, Refusal, Refused

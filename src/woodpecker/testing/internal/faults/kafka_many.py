@@ -17,9 +17,9 @@ from typing import Any
 
 import psutil
 
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.records import Record, pack
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import (

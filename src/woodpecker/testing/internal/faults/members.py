@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.pauses import Watch
 from woodpecker.testing.internal.faults.stream_load import ChannelLoad

@@ -19,7 +19,7 @@ from typing import Any
 import aiohttp
 
 import woodpecker as wp
-from woodpecker.app import cluster_of
+from woodpecker.app.client import cluster_of
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Member, Segment
 from woodpecker.metadata.node_records import NodeRecords

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self
 
-from woodpecker.store_directory import SQLITE_FILE
+from woodpecker.app.store.directory import SQLITE_FILE
 from woodpecker.testing.servers.etcd import EtcdCluster, EtcdMember
 from woodpecker.testing.servers.fault_proxy import FaultProxy
 from woodpecker.testing.servers.logstore import WOODPECKER, LogStoreNode

@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Sequence
 
-from woodpecker.app_streaming import connect
+from woodpecker.app.streaming import connect
 from woodpecker.errors import Aborted, Fenced, WoodpeckerError
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.producer import Producer

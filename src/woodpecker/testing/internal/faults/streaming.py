@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from woodpecker.app_streaming import connect
-from woodpecker.cli.stream_session import Desk
+from woodpecker.app.streaming import connect
+from woodpecker.cli.common.stream_session import Desk
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.requests import DescribeCluster, Drain, Move

@@ -15,7 +15,7 @@ from itertools import combinations
 from typing import Any, NamedTuple
 
 from woodpecker.streaming.core.election import REFUSALS, may_stand_early
-from woodpecker.streaming.core.hearing import SILENT_MS
+from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken
 

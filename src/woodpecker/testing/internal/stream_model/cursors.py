@@ -16,8 +16,8 @@ from msgspec import structs
 from woodpecker.streaming.core.acks import Acks, Range
 from woodpecker.streaming.core.admission import facts_of
 from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.batch_meta import Body, Create, Data, Facts, Term
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
-from woodpecker.streaming.core.facts import Body, Create, Data, Facts, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refusal

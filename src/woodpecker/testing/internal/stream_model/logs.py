@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.streaming.core.facts import Facts
+from woodpecker.streaming.core.batch_meta import Facts
 from woodpecker.streaming.core.fold import Fold
 
 EMPTY = 0

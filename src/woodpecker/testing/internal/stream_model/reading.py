@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.admission import Admit, Asked, Pressure, data_facts, facts_of, judge
 from woodpecker.streaming.core.assembly import Assembly, read_from
-from woodpecker.streaming.core.facts import AbortTxn, Body, Create, Data, Facts, Term
+from woodpecker.streaming.core.batch_meta import AbortTxn, Body, Create, Data, Facts, Term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model import cases

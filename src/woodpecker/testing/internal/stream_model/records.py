@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from woodpecker.streaming.core.admission import Pressure, Refuse, facts_of
-from woodpecker.streaming.core.facts import Body, Commit, Create, Facts, Records, Term
+from woodpecker.streaming.core.batch_meta import Body, Commit, Create, Facts, Records, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.kafka_admission import Again, judge_records

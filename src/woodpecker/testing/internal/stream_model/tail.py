@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.facts import Facts, Null, StreamColumn
+from woodpecker.streaming.core.batch_meta import Facts, Null, StreamColumn
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken

@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from woodpecker import Client
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.topics import ask_home
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.topics import ask_home
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.kafka.groups import LedGroups
-from woodpecker.streaming.node.kafka.partitions import LedPartitions
 from woodpecker.streaming.node.service import StreamingNode
 
 

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.streaming.auth.authorizer import Caller
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import MEMBER, Grant, Right, Rules, Who
-from woodpecker.streaming.guard import Caller
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, created

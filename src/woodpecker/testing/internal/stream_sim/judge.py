@@ -17,13 +17,13 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.facts import Broadcast, Records
+from woodpecker.streaming.core.batch_meta import Broadcast, Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.checkpoints import Progress, fold_rest
-from woodpecker.streaming.node.pieces import Piece, pieces_of
+from woodpecker.streaming.node.read.log_batch import Piece, pieces_of
+from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.internal.stream_sim import rules
 from woodpecker.testing.internal.stream_sim.books import Book, History, Shown, Trims, Written, shown

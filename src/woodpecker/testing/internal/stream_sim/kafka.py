@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from woodpecker.codec.kafka_records import Record, pack, unpack
+from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Reason, Refused
-from woodpecker.kafka.records import Record, pack, unpack
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.topics import ChannelTopics
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.testing.internal.stream_sim.books import Book, Sent
 from woodpecker.testing.internal.stream_sim.brokers import Side

@@ -13,30 +13,33 @@ from typing import Any
 from msgspec import structs
 
 from woodpecker.core import transitions
-from woodpecker.streaming import guard
+from woodpecker.kafka.backend import appender
+from woodpecker.streaming.auth import authorizer
+from woodpecker.streaming.auth.authorizer import Guard
 from woodpecker.streaming.client import consumer as client_consumer
-from woodpecker.streaming.client.flight import Draft
+from woodpecker.streaming.client.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastDesk
 from woodpecker.streaming.core import admission, assembly, broadcasts, orders
 from woodpecker.streaming.core.access import Verdict
 from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.batch_meta import Delete, Facts, Records
 from woodpecker.streaming.core.cursors import CursorRecord
-from woodpecker.streaming.core.facts import Delete, Facts, Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kafka_admission import Again
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.guard import Guard
-from woodpecker.streaming.node import answers, checkpoints, index, life, retention, starts
-from woodpecker.streaming.node.kafka import producing
-from woodpecker.streaming.node.life import Life
-from woodpecker.streaming.node.line import Line
-from woodpecker.streaming.node.transactions import Timers
-from woodpecker.streaming.node.upkeep import Upkeep
+from woodpecker.streaming.node import leader, unary_requests
+from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.read import starts
+from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.upkeep import checkpoints, retention
+from woodpecker.streaming.node.upkeep import offset_index as index
+from woodpecker.streaming.node.upkeep.scheduler import Upkeep
+from woodpecker.streaming.node.write.transaction_timeouts import Timers
 from woodpecker.testing.sim.mutants import Patches, mutant
 
 STREAM = "stream"
@@ -182,7 +185,7 @@ def stream_broadcasts_repeats() -> Patches:
     def naive(_: Fold, vcid: int, broadcast: Any) -> Any:
         return orders.Write(body=broadcast, vcid=vcid)
 
-    return [(answers, "judge_broadcast", naive)]
+    return [(unary_requests, "judge_broadcast", naive)]
 
 
 @mutant("the floor is the lowest unfinished broadcast", STREAM)
@@ -226,7 +229,7 @@ def stream_terms_start_at_the_clock() -> Patches:
         del limit
         return max(last_tick + 1, clock_us)
 
-    return [(life, "start_of_term", bare)]
+    return [(leader, "start_of_term", bare)]
 
 
 @mutant("what readers of the log do not see yet is not evicted", STREAM)
@@ -290,13 +293,13 @@ def stream_opens_without_a_claim() -> Patches:
 
 @mutant("a repeat of a Kafka batch gets its first offset", STREAM)
 def stream_kafka_repeats_are_new() -> Patches:
-    judge = vars(producing)["judge_records"]
+    judge = vars(appender)["judge_records"]
 
     def forgetful(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
         judged = judge(fold, vcid, records, **more)
         return records if isinstance(judged, Again) else judged
 
-    return [(producing, "judge_records", forgetful)]
+    return [(appender, "judge_records", forgetful)]
 
 
 @mutant("the index never leads beyond an offset", STREAM)
@@ -323,4 +326,4 @@ def stream_rights_are_for_ever() -> Patches:
 
 @mutant("rights are asked for", STREAM)
 def stream_rights_are_not_asked_for() -> Patches:
-    return [(guard, "may", lambda *_: Verdict.YES)]
+    return [(authorizer, "may", lambda *_: Verdict.YES)]

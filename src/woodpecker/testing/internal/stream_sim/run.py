@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node import retention
+from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.books import Book
 from woodpecker.testing.internal.stream_sim.guests import invite

@@ -9,9 +9,9 @@ from itertools import count
 from typing import Any
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.streaming.auth.authorizer import INSIDE, Caller
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.guard import INSIDE, Caller
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.transport.memory import MemoryDialer, MemoryNetwork

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.streaming.core.facts import TableLimits
+from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.produce import mutants
 from woodpecker.testing.internal.stream_model.produce.model import ProduceModel

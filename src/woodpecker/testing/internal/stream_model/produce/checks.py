@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.facts import Data, Delete, Facts
+from woodpecker.streaming.core.batch_meta import Data, Delete, Facts
 from woodpecker.streaming.core.refusals import Class
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_model.logs import Logs

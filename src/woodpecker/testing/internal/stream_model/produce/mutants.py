@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import structs
 
 from woodpecker.streaming.core.admission import Asked, Refuse, gone
-from woodpecker.streaming.core.facts import Facts
+from woodpecker.streaming.core.batch_meta import Facts
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.tables import order_of
 from woodpecker.streaming.core.values import Position

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from woodpecker.streaming.core.facts import TableLimits
+from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.owner import Effect, OwnerState
 from woodpecker.testing.internal.stream_model.logs import EMPTY
 

@@ -8,7 +8,7 @@ from typing import Any
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.admission import Admit, Refuse, data_facts, facts_of
-from woodpecker.streaming.core.facts import Body, Create, Facts, Term
+from woodpecker.streaming.core.batch_meta import Body, Create, Facts, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.ticks import next_limit, start_of_term
 from woodpecker.streaming.settings import DEFAULTS

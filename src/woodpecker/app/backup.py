@@ -1,0 +1,324 @@
+"""A whole store as a directory of files, taken while it is in use, and made into a new store elsewhere.
+
+    <directory>/logs/<name>.wal    each log, as ``log.export`` writes it
+    <directory>/backup.json        written last: names of the logs, records of the streaming service
+
+Logs are read one after another while others write, so records may know more than a log does, or less. Which
+channels and broadcasts there are is taken from before the logs were read. Numbers that must never be given out
+twice are taken from after it. What came to be in between is not part of the backup.
+
+The log of a pchannel is held while it is copied [L33], and the file is then checked for a checkpoint [C45].
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import logging
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+from woodpecker.client.client import Client
+from woodpecker.client.export import ExportReport, exported_objects
+from woodpecker.client.holds import holding
+from woodpecker.client.log import Log
+from woodpecker.core.ids import Kind
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.election import NOBODY
+from woodpecker.streaming.core.records import (
+    Assignment,
+    CheckpointRef,
+    CheckpointsRecord,
+    Life,
+)
+from woodpecker.streaming.core.restoring import can_open
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.restore import Restoring
+
+FORMAT = 1
+INDEX, LOGS = "backup.json", "logs"
+COPY_TRIES = 3
+
+Values = Mapping[str, bytes]  # records of the service, by key
+Told = Callable[[str, ExportReport], None]
+R = TypeVar("R")
+
+_log = logging.getLogger("woodpecker.backup")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backup:
+    """What a directory holds; ``checkpoints``: those of a log that may be in its file, by name of the log."""
+
+    logs: tuple[str, ...]
+    records: Values
+    checkpoints: Mapping[str, tuple[CheckpointRef, ...]]
+
+
+async def back_up(client: Client, directory: Path, told: Told) -> None:
+    """Write all logs and channels of a store into a new directory, while they are in use.
+
+    Raises:
+        InvalidRequest: the directory is not empty, or cannot be written.
+        Unavailable: the copy could not have been restored. Others as ``log.export``.
+    Cancellation: a directory without ``backup.json`` stays, which nobody takes for a backup.
+    """
+    _make_empty(directory / LOGS)
+    store = client.environment.catalog.store
+    before = await _values(store)
+    of_service = {record.log for record in _all(before, codec.PCHANNELS)}
+    logs: list[str] = []
+    checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
+    for name in await client.list_logs():
+        path = directory / LOGS / f"{name}.wal"
+        try:
+            log = await client.open_log(name)
+            if name in of_service:
+                report, checkpoints[name] = await _copy_pchannel(client, log, path)
+            else:
+                report = await log.export(str(path))
+        except NotFound:
+            if await client.log_exists(name):
+                raise
+            continue  # deleted meanwhile
+        told(name, report)
+        logs.append(name)
+    records = _merged(before, await _values(store))
+    for record in _all(records, codec.PCHANNELS):
+        if record.log not in logs:
+            raise NotFound(
+                f"log {record.log!r} has channels but is gone: this backup is incomplete"
+            )
+    _write(directory / INDEX, Backup(logs=tuple(logs), records=records, checkpoints=checkpoints))
+
+
+async def _copy_pchannel(
+    client: Client, log: Log, path: Path
+) -> tuple[ExportReport, tuple[CheckpointRef, ...]]:
+    """Export a pchannel's log; also returns the checkpoints that are in the file, newest first."""
+    env = client.environment
+    records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
+    for _ in range(COPY_TRIES):
+        async with holding(env, log.name, log.log_id):
+            first = (await records.load(key)).record or CheckpointsRecord()
+            report = await log.export(str(path))
+        last = (await records.load(key)).record or CheckpointsRecord()
+        named = {ref.object: ref for ref in (*first.checkpoints, *last.checkpoints)}
+        try:
+            earliest, digests = await asyncio.to_thread(exported_objects, path, named)
+        except OSError as error:
+            raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
+        copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
+        if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
+            return report, tuple(sorted(copied, key=lambda ref: ref.seq, reverse=True))
+    raise Unavailable(
+        f"the copy of log {log.name!r} contains no usable checkpoint, so this backup could not be restored. "
+        "Checkpoints are kept during a backup only if it may write to the store and every member is "
+        "upgraded: see to both and back up again, or do it when less is written"
+    )
+
+
+async def restore(client: Client, directory: Path, told: Told) -> None:
+    """Make the logs and channels of a backup in a store that has none.
+
+    Raises:
+        NotFound, Corrupt: no whole backup is there. InvalidRequest: the store is in use. Others as
+        ``client.import_log``.
+        Corrupt: a log of channels cannot be opened. Everything else is restored all the same.
+    Cancellation: some logs may be there: delete the store, and begin again.
+    """
+    backup = _read(directory / INDEX)
+    env = client.environment
+    if await client.list_logs() or await _values(env.catalog.store):
+        raise InvalidRequest(
+            f"{env.url} has logs or channels already: restore into a new store, or import single logs with "
+            f"`woodpecker import NAME {directory / LOGS}/NAME.wal`"
+        )
+    logs: dict[str, Log] = {}
+    for name in backup.logs:
+        told(name, await client.import_log(name, str(directory / LOGS / f"{name}.wal")))
+        logs[name] = await client.open_log(name)
+    pchannels = _all(backup.records, codec.PCHANNELS)
+    if missing := [record.log for record in pchannels if record.log not in logs]:
+        raise Corrupt(
+            f"{directory} lacks the logs {', '.join(missing)}: only its other logs are restored, without "
+            "channels. Use another backup",
+            where=str(directory),
+        )
+    broken = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
+        [logs[record.log] for record in pchannels],
+        backup.checkpoints,
+        [one.vcid for one in _all(backup.records, codec.VCHANNELS) if one.state != Life.DELETED],
+    )
+    await _do_without_journals(client, [logs[record.log] for record in pchannels])
+    for key, value in backup.records.items():
+        await env.catalog.store.put(key, _for_new_store(key, value, logs), expect=None)
+    if broken:
+        raise Corrupt(
+            f"{directory} is restored except for the channels in these logs, which cannot be opened. Use "
+            f"another backup for them: {'; '.join(map(str, broken))}",
+            where=broken[0].where,
+        )
+
+
+async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
+    """Take pchannels out of mode quorum if the new store has no journals: they would serve nothing."""
+    env = client.environment
+    waiting = [
+        log for log in logs if (await env.catalog.read(log.name)).options.mode is Kind.QUORUM
+    ]
+    if not waiting or await NodeRecords(env.catalog.store, env.runtime).all():
+        return
+    mode = env.places.default_kind if env.url.startswith("file:") else Kind.OBJECT
+    for log in waiting:
+        await log.alter(mode=str(mode))
+    _log.warning(
+        "the channels were in mode quorum, but this store has no journals yet, so they write to the store "
+        "directly. Once three members run with --dir, switch back with `woodpecker cluster mode quorum`"
+    )
+
+
+# --- records of the service ---
+
+
+async def _values(store: MetadataStore) -> dict[str, bytes]:
+    found: dict[str, bytes] = {}
+    start_after = ""
+    while page := await store.list(codec.ROOT, start_after=start_after):
+        found.update((record.key, record.value) for record in page)
+        start_after = page[-1].key
+    return found
+
+
+def _for_new_store(key: str, value: bytes, logs: Mapping[str, Log]) -> bytes:
+    """A record with the ids of the new logs, and without addresses that lead to the original."""
+    if key.startswith(codec.PCHANNELS.prefix):
+        record = _decoded(value, codec.PCHANNELS, key)
+        return _encoded(replace(record, log_id=logs[record.log].log_id))
+    return _without_addresses(key, value)
+
+
+def _without_addresses(key: str, value: bytes) -> bytes:
+    if key == codec.COORDINATOR.path:
+        leader = codec.decode(value, codec.COORDINATOR.type, where=key)
+        return _encoded(replace(leader, holder=NOBODY, address=""))
+    if key == codec.KAFKA_BROKERS.path:
+        known = codec.decode(value, codec.KAFKA_BROKERS.type, where=key)
+        brokers = tuple(replace(broker, addresses=()) for broker in known.brokers)
+        return _encoded(replace(known, brokers=brokers))
+    return value
+
+
+def _merged(before: Values, after: Values) -> dict[str, bytes]:
+    """The records of a service that nobody serves yet. Those of tables that are not named here are as they are now."""
+    merged: dict[str, bytes] = {}
+    for key, value in after.items():
+        if key.startswith((codec.NODES.prefix, codec.ALIVE, codec.CHECKPOINTS.prefix)):
+            continue  # of processes that are not there; of logs that get other ids
+        if key.startswith((codec.BROADCASTS.prefix, codec.BROADCAST_KEYS.prefix)):
+            if key in before:
+                merged[key] = before[key]
+        elif key.startswith(codec.VCHANNELS.prefix):
+            if key in before:
+                merged[key] = _channel(before[key], value, key)
+        elif key.startswith(codec.PCHANNELS.prefix):
+            if key in before:
+                record = _decoded(value, codec.PCHANNELS, key)
+                record = replace(record, state=Assignment.UNASSIGNED, owner=None, former=())
+                merged[key] = _encoded(record)
+        elif key == codec.COUNTERS.path:
+            counters = codec.decode(value, codec.COUNTERS.type, where=key)
+            old = codec.decode(before.get(key, value), codec.COUNTERS.type, where=key)
+            merged[key] = _encoded(replace(counters, unfinished=old.unfinished))
+        else:
+            merged[key] = _without_addresses(key, value)
+    return merged
+
+
+def _channel(before: bytes, after: bytes, key: str) -> bytes:
+    """A channel as it was, unless it was deleted meanwhile: its log may say so already."""
+    now = _decoded(after, codec.VCHANNELS, key)
+    return after if now.state in (Life.DELETING, Life.DELETED) else before
+
+
+def _all(values: Values, table: codec.Table[R]) -> list[R]:
+    found = values.items()
+    return [_decoded(value, table, key) for key, value in found if key.startswith(table.prefix)]
+
+
+def _decoded(value: bytes, table: codec.Table[R], key: str) -> R:
+    return codec.decode(value, table.type, where=key)
+
+
+def _encoded(record: object) -> bytes:
+    return codec.encode(record, nonce="0" * 32)
+
+
+# --- files ---
+
+
+def _make_empty(directory: Path) -> None:
+    try:
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        if any(directory.parent.iterdir()):
+            raise InvalidRequest(f"{directory.parent} is not empty: name a new directory")
+        directory.mkdir()
+    except OSError as error:
+        raise InvalidRequest(f"{directory} cannot be made: {error.strerror}") from error
+
+
+def _write(path: Path, backup: Backup) -> None:
+    document = {
+        "woodpecker": "backup",
+        "format": FORMAT,
+        "logs": backup.logs,
+        "records": {key: base64.b64encode(v).decode() for key, v in backup.records.items()},
+        "checkpoints": {
+            name: base64.b64encode(_encoded(CheckpointsRecord(checkpoints=refs))).decode()
+            for name, refs in backup.checkpoints.items()
+        },
+    }
+    part = path.with_suffix(".part")
+    try:
+        with part.open("w") as file:
+            json.dump(document, file)
+            file.flush()
+            os.fsync(file.fileno())
+        part.rename(path)
+    except OSError as error:
+        raise InvalidRequest(f"{path} cannot be written: {error.strerror}") from error
+
+
+def _read(path: Path) -> Backup:
+    try:
+        document: dict[str, Any] = json.loads(path.read_bytes())
+        if document["woodpecker"] != "backup":
+            raise KeyError("woodpecker")
+        if document["format"] > FORMAT:
+            raise InvalidRequest(
+                f"{path} is of a newer version of Woodpecker: restore it with that"
+            )
+        checkpoints = {
+            name: codec.decode(base64.b64decode(value), CheckpointsRecord, where=f"{path}#{name}")
+            for name, value in document["checkpoints"].items()
+        }
+        return Backup(
+            logs=tuple(document["logs"]),
+            records={key: base64.b64decode(v) for key, v in document["records"].items()},
+            checkpoints={name: record.checkpoints for name, record in checkpoints.items()},
+        )
+    except FileNotFoundError:
+        raise NotFound(
+            f"{path} is missing: no backup is there, or it was broken off before its end"
+        ) from None
+    except (KeyError, TypeError, ValueError, AttributeError) as error:
+        raise Corrupt(f"{path} is no index of a backup ({error!r})", where=str(path)) from error
+    except OSError as error:
+        raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error

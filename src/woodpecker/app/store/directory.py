@@ -1,0 +1,68 @@
+"""The directory of a store on a disk: what lies there, and what that says of the store."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from woodpecker.app.store.marker import METADATA_KEY
+from woodpecker.codec.keys import STORE_MARKER
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
+from woodpecker.storage.local_records import RECORD_SUFFIX
+
+SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
+_OWN_ENTRIES = {OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
+_OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
+_MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # a store has one of them at least
+_OF_THE_SYSTEM = {"lost+found"}  # what a fresh file system holds
+
+
+def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
+    """Whether the metadata of the store at ``path`` is in SQLite, else it is beside the objects.
+
+    A store that was moved to another kind of file system keeps what it has.
+
+    Args:
+        is_local: the file system is one where a new store would use SQLite.
+    """
+    if (path / SQLITE_FILE).exists():
+        return True
+    return is_local and not (path / OBJECTS_DIR / (METADATA_KEY + RECORD_SUFFIX)).exists()
+
+
+def check_sqlite_place(path: Path, file_system: str) -> None:
+    """Metadata in SQLite is written on one machine only. Raises: InvalidRequest."""
+    if file_system in SHARED_FILE_SYSTEMS and (path / SQLITE_FILE).exists():
+        raise InvalidRequest(
+            f"the store at {path} was made on a local disk, and now lies on a file system ({file_system}) that "
+            "other machines may share, where its metadata.sqlite can be damaged: copy the directory to a local "
+            "disk, or read it with read_only=True"
+        )
+
+
+def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
+    """A directory that holds something else is not turned into a store."""
+    exists = path.exists()
+    if exists and not path.is_dir():
+        raise InvalidRequest(f"{path} is not a directory")
+    try:
+        entries = {entry.name for entry in path.iterdir()} if exists else set()
+    except OSError as error:
+        raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
+    is_store = any((path / mark).exists() for mark in _MARKS)
+    strangers = entries - _OWN_ENTRIES - _OF_THE_SYSTEM
+    if strangers and not is_store:
+        raise InvalidRequest(
+            f"{path} is not a Woodpecker store and is not empty (it holds "
+            f"{min(strangers)!r}): use an empty or new directory"
+        )
+    if not is_store and not may_create:
+        raise NotFound(
+            f"there is no Woodpecker store at {path}: name yours (--store, WOODPECKER_STORE); "
+            "the first log that is created makes one, and so does `woodpecker up`"
+        )
+    if exists and not read_only and not os.access(path, os.W_OK | os.X_OK):
+        raise InvalidRequest(
+            f"{path} cannot be written: check its owner and mode, or pass read_only=True"
+        )

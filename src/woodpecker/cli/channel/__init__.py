@@ -1,0 +1,1 @@
+"""Commands for channels, subscriptions and consumer groups."""

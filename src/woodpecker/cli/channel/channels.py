@@ -1,0 +1,294 @@
+"""``woodpecker channel create|list|describe|alter|delete``."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.channel.sizes import print_sizes
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.completion import channel_names
+from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_desk, with_streaming
+from woodpecker.cli.common.times import whole_seconds
+from woodpecker.core.text import decode_text, lines_of_text, one_line
+from woodpecker.errors import InvalidRequest, NotFound
+
+if TYPE_CHECKING:
+    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.streaming.client.channel import Channel as ClientChannel
+    from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.requests import Channel, CursorState
+
+ChannelName = Annotated[
+    str, typer.Argument(metavar="NAME", help="name of the channel", autocompletion=channel_names)
+]
+PAGE = 1000
+MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
+
+
+def add_to(app: typer.Typer) -> typer.Typer:
+    """Register the commands of this file. Returns: their group."""
+    group = Group(help="Channels of the streaming service.")
+    group.command("create")(create)
+    group.command("list")(list_channels)
+    group.command("describe")(describe)
+    group.command("alter")(alter)
+    group.command("delete")(delete)
+    app.add_typer(group, name="channel")
+    return group
+
+
+def create(
+    ctx: typer.Context,
+    names: Annotated[
+        list[str], typer.Argument(metavar="NAME...", help="of the channels; -: lines of stdin")
+    ],
+    exist_ok: Annotated[bool, typer.Option("--exist-ok", help="no error if it exists")] = False,
+    retention_age_s: Annotated[
+        int | None,
+        typer.Option(
+            parser=whole_seconds, metavar="N|7d", help="age at which messages may be removed"
+        ),
+    ] = None,
+    attribute: Annotated[
+        list[str] | None,
+        typer.Option(metavar="KEY=TEXT", help="your own text, kept with the channel; repeatable"),
+    ] = None,
+    partitions: Annotated[
+        int, typer.Option(min=1, metavar="N", help="messages with the same key go to the same one")
+    ] = 1,
+    own_log: Annotated[
+        bool, typer.Option("--own-log", help="a log for each partition; for large channels")
+    ] = False,
+) -> None:
+    """Create channels: one, or many at a time."""
+    session: Session = ctx.obj
+    attributes = _attributes(attribute)
+    is_one = len(names) == 1 and names != ["-"]
+    if names == ["-"]:
+        names = lines_of_text(decode_text(sys.stdin.buffer.read(), "the list of names"))
+
+    async def work(client: StreamingClient) -> None:
+        channels = await client.create_channels(
+            names,
+            exist_ok=exist_ok,
+            retention_age_s=retention_age_s,
+            attributes=attributes,
+            partitions=partitions,
+            own_log=own_log,
+        )
+        if session.is_json:
+            facts = [{"name": c.name, "vcid": c.vcid, "pchannel": c.pchannel} for c in channels]
+            print_json(facts[0] if is_one else facts)
+            return
+        for channel in channels:
+            print(f"channel {channel.name} is there, {_place(channel)}")
+
+    with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _place(channel: ClientChannel) -> str:
+    if channel.partitions > 1:
+        return f"with {channel.partitions} partitions"
+    return f"number {channel.vcid} on {channel.pchannel}"
+
+
+def _attributes(given: list[str] | None) -> dict[str, str]:
+    found = {}
+    for text in given or ():
+        key, equals, value = text.partition("=")
+        if not key or not equals:
+            raise InvalidRequest(f"--attribute {text!r}: use KEY=TEXT")
+        found[key] = value
+    return found
+
+
+def list_channels(
+    ctx: typer.Context,
+    prefix: Annotated[str, typer.Option(metavar="TEXT", help="only names with this prefix")] = "",
+    sizes: Annotated[
+        bool,
+        typer.Option(
+            "--sizes", help="with messages, size and rate; reads each channel for a second at most"
+        ),
+    ] = False,
+) -> None:
+    """List the channels."""
+    session: Session = ctx.obj
+
+    async def work(desk: Desk) -> list[Channel]:
+        from woodpecker.streaming.requests import ListChannels
+
+        found: list[Channel] = []
+        while True:
+            after = found[-1].name if found else ""
+            page = await desk.ask(
+                ListChannels(prefix=prefix, start_after=after, limit=PAGE), "list channels"
+            )
+            found += page.channels
+            if not page.more:
+                return found
+
+    found = with_desk(session, work)
+    if sizes:
+        print_sizes(session, [_facts(info) for info in found])
+    elif session.is_json:
+        print_json([_facts(info) for info in found])
+    else:
+        head = ("name", "number", "pchannel", "partitions", "state")
+        print_table(head, [(c.name, c.vcid, c.pchannel, c.partitions, c.state) for c in found])
+
+
+def describe(ctx: typer.Context, name: ChannelName) -> None:
+    """Show a channel: its pchannel, read point and cursors."""
+    session: Session = ctx.obj
+
+    async def work(desk: Desk) -> dict[str, Any]:
+        from woodpecker.kafka.topic_settings import caveats
+        from woodpecker.streaming.core.records import partition_name
+        from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
+        from woodpecker.streaming.requests import GetReadPoint, ListCursors, Locate
+
+        info = await desk.channel(name)
+        what = f"describe channel {name!r}"
+        parts = [info]
+        if info.partitions > 1:
+            names = [partition_name(name, number) for number in range(1, info.partitions)]
+            parts += (await desk.ask(Locate(names=names), what)).channels
+        points = [GetReadPoint(pchannel=one.pchannel, vcid=one.vcid) for one in parts]
+        asked = (desk.ask_owner(point.pchannel, point, what) for point in points)
+        first, *others = await asyncio.gather(*asked)
+        cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
+        listed = await desk.ask_owner(info.pchannel, cursors, what)
+        place, settings = first.position, settings_of(info.attributes, info.retention_age_s)
+        return {
+            **_facts(info),
+            "not_enforced": caveats(settings, active_settings(info.attributes)),
+            "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
+            "cursors": list(map(_cursor, listed.cursors)),
+            "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
+            "read_bytes": sum(one.read_bytes for one in (first, *others)),
+            "own_bytes": sum(one.own_bytes for one in (first, *others)),
+        }
+
+    found = with_desk(session, work)
+    if session.is_json:
+        print_json(found)
+        return
+    del found["epoch"]  # for Kafka's clients only
+    attributes, cursors, point = found.pop("attributes"), found.pop("cursors"), found["read_point"]
+    found["read_point"] = f"seq {point['seq']}, tick {point['tick']}"
+    found["attributes"] = "\n".join(one_line(f"{key}={text}") for key, text in attributes.items())
+    found["cursors"] = "\n".join(
+        f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
+    )
+    if reasons := found.pop("not_enforced"):
+        found["not_enforced"] = "\n".join(f"{key}: {text}" for key, text in reasons.items())
+    parts = found.pop("parts")
+    if len(parts) > 1:
+        found["parts"] = "\n".join(
+            f"{name}:{at}: number {one['vcid']} on {one['pchannel']}"
+            for at, one in enumerate(parts)
+        )
+    found["reading"] = _reading(found.pop("read_bytes"), found.pop("own_bytes"))
+    print_facts(found)
+
+
+def _reading(read_bytes: int, own_bytes: int) -> str:
+    """What its neighbours in the log cost those who are behind."""
+    if not read_bytes:
+        return "nobody was behind the buffer"
+    ratio = read_bytes / max(own_bytes, 1)
+    text = f"{ratio:.1f} bytes of log for each of the channel"
+    if ratio <= MOST_READ or not own_bytes:
+        return text
+    return f"{text}: a log of its own (create --own-log) would suit it"
+
+
+def alter(
+    ctx: typer.Context,
+    name: ChannelName,
+    partitions: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="so many from now on; never fewer")
+    ] = None,
+    retention_age_s: Annotated[
+        int | None,
+        typer.Option(
+            parser=whole_seconds, metavar="N|7d", help="older messages may go; 0: none ever"
+        ),
+    ] = None,
+    attribute: Annotated[
+        list[str] | None,
+        typer.Option(metavar="KEY=TEXT", help="one that changes; repeatable"),
+    ] = None,
+) -> None:
+    """Change a channel. What is not given stays as it is."""
+    session: Session = ctx.obj
+    session.writable()
+    attributes = _attributes(attribute)
+    if partitions is None and retention_age_s is None and not attributes:
+        raise InvalidRequest("nothing to change: give --partitions, --retention-age-s, --attribute")
+
+    async def work(client: StreamingClient) -> None:
+        channel = await client.alter_channel(
+            name, partitions=partitions, retention_age_s=retention_age_s, attributes=attributes
+        )
+        if session.is_json:
+            facts = {
+                "name": channel.name,
+                "partitions": channel.partitions,
+                "retention_age_s": channel.retention_age_s,
+                "attributes": channel.attributes,
+            }
+            print_json(facts)
+        else:
+            print(f"channel {name} is altered")
+
+    with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _facts(info: Channel) -> dict[str, Any]:
+    return {**asdict(info), "attributes": dict(info.attributes)}
+
+
+def _cursor(state: CursorState) -> dict[str, Any]:
+    return {
+        "cursor": state.cursor,
+        "seq": state.done.seq,
+        "index": state.done.index,
+        "generation": state.generation,
+        "holder": state.holder,
+    }
+
+
+def delete(
+    ctx: typer.Context,
+    name: ChannelName,
+    yes: Annotated[bool, typer.Option("--yes", help="do not ask for confirmation")] = False,
+    missing_ok: Annotated[
+        bool, typer.Option("--missing-ok", help="no error if there is no such channel")
+    ] = False,
+) -> None:
+    """Delete a channel with all its messages and cursors."""
+    session: Session = ctx.obj
+    if not yes and sys.stdin.isatty():
+        typer.confirm(f"delete channel {name} and all of its messages?", abort=True)
+
+    async def work(client: StreamingClient) -> None:
+        try:
+            await client.delete_channel(name)
+        except NotFound:
+            if not missing_ok:
+                raise
+        if session.is_json:
+            print_json({"name": name, "deleted": True})
+        else:
+            print(f"channel {name} is deleted")
+
+    with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)

@@ -1,0 +1,150 @@
+"""``woodpecker consume`` and ``subscribe``: messages of a channel to stdout."""
+
+from __future__ import annotations
+
+import sys
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import with_streaming
+from woodpecker.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.client.client import StreamingClient
+
+Start = Annotated[
+    str,
+    typer.Option(
+        "--from", metavar="X", help="earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
+    ),
+]
+Type = Annotated[str | None, typer.Option("--type", metavar="T", help="only of this type")]
+Key = Annotated[str | None, typer.Option("--key", metavar="K", help="only with this key")]
+Property = Annotated[
+    list[str] | None,
+    typer.Option("--property", metavar="N=V", help="only with this property; repeatable"),
+]
+Form = Annotated[
+    Shape,
+    typer.Option(
+        "--format", help="lines, raw: payloads as they are; jsonl: with position, key, ..."
+    ),
+]
+
+Template = Annotated[
+    str | None,
+    typer.Option(
+        "--template",
+        metavar="TEXT",
+        help="a line for each, instead of --format: '%o %t %k %y %v': seq, time, key, type, payload",
+    ),
+]
+
+
+class Ack(StrEnum):
+    """What ``subscribe`` acknowledges."""
+
+    AUTO = "auto"
+    NONE = "none"
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    app.command("consume")(consume)
+    app.command("subscribe")(subscribe)
+
+
+def consume(
+    ctx: typer.Context,
+    name: ChannelName,
+    start: Start = "earliest",
+    end: Annotated[
+        str | None,
+        typer.Option(
+            "--to", metavar="Y", help="exclusive: seq, seq.index, time, 1h (ago), tick:T, tail"
+        ),
+    ] = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="wait for new messages")] = False,
+    type_: Type = None,
+    key: Key = None,
+    properties: Property = None,
+    shape: Form = Shape.LINES,
+    template: Template = None,
+    limit: Annotated[
+        int | None, typer.Option(min=0, metavar="N", help="at most N messages")
+    ] = None,
+) -> None:
+    """Print the messages of a channel. With --follow, wait for new ones."""
+    from woodpecker.cli.channel.message_output import Request, copy_out
+
+    session: Session = ctx.obj
+    if follow and end is not None:
+        raise InvalidRequest("--follow never ends: leave it out, or leave out --to")
+    request = Request(
+        name=name,
+        start=start,
+        end=None if follow else end or "tail",
+        type=type_,
+        key=key,
+        properties=properties or [],
+        shape=shape,
+        limit=limit,
+        template=template,
+    )
+
+    async def work(client: StreamingClient) -> None:
+        await copy_out(client, request, sys.stdout.buffer)
+
+    with_streaming(session, work)
+
+
+def subscribe(
+    ctx: typer.Context,
+    name: ChannelName,
+    cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")],
+    start: Start = "earliest",
+    ack: Annotated[
+        Ack,
+        typer.Option(
+            help="auto: acknowledge each message once it is printed; none: all come again"
+        ),
+    ] = Ack.AUTO,
+    limit: Annotated[
+        int | None,
+        typer.Option("--limit", "--max", min=1, metavar="N", help="end after N messages"),
+    ] = None,
+    type_: Type = None,
+    key: Key = None,
+    properties: Property = None,
+    shape: Form = Shape.LINES,
+    template: Template = None,
+) -> None:
+    """Print the messages of a subscription. The next run continues behind what was acknowledged.
+
+    --from is where a new subscription begins. Its filter cannot change.
+    """
+    from woodpecker.cli.channel.message_output import Request, copy_subscribed
+
+    session: Session = ctx.obj
+    request = Request(
+        name=name,
+        start=start,
+        end=None,
+        type=type_,
+        key=key,
+        properties=properties or [],
+        shape=shape,
+        limit=limit,
+        template=template,
+    )
+
+    async def work(client: StreamingClient) -> None:
+        acknowledge = ack is Ack.AUTO
+        await copy_subscribed(client, request, cursor, sys.stdout.buffer, acknowledge=acknowledge)
+
+    with_streaming(session, work)

@@ -1,0 +1,100 @@
+"""``woodpecker produce``: lines of a file or of stdin become messages of a channel."""
+
+from __future__ import annotations
+
+import sys
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.output import counted, print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.sources import one_source
+from woodpecker.cli.common.stream_session import with_streaming
+
+if TYPE_CHECKING:
+    from woodpecker.cli.channel.sender import Produced
+    from woodpecker.streaming.client.client import StreamingClient
+
+
+class Form(StrEnum):
+    """How input becomes messages."""
+
+    LINES = "lines"
+    JSONL = "jsonl"
+
+
+Texts = Annotated[
+    list[str] | None,
+    typer.Option("--message", "-m", metavar="TEXT", help="send this instead; repeatable"),
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the command of this file."""
+    app.command("produce")(produce)
+
+
+def produce(
+    ctx: typer.Context,
+    name: ChannelName,
+    file: Annotated[str | None, typer.Argument(metavar="[FILE]", help="default: stdin")] = None,
+    message: Texts = None,
+    form: Annotated[
+        Form,
+        typer.Option("--format", help="lines: a message per line; jsonl: as `consume` prints it"),
+    ] = Form.LINES,
+    key_from: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MEMBER",
+            help="each line is a JSON object; this member of it is the key",
+        ),
+    ] = None,
+    key: Annotated[str | None, typer.Option(metavar="K", help="key of all messages")] = None,
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="T", help="type of all messages")
+    ] = None,
+    transaction: Annotated[
+        bool,
+        typer.Option(
+            "--transaction", help="one transaction: all messages become visible together, or none"
+        ),
+    ] = False,
+    producer: Annotated[
+        str | None,
+        typer.Option(metavar="ID", help="name of the producer; another one of this name is fenced"),
+    ] = None,
+) -> None:
+    """Send FILE, stdin or --message to a channel. Prints the first and last position once all is durable."""
+    from woodpecker.cli.channel.sender import Request, send_input
+
+    session: Session = ctx.obj
+    session.writable()
+    request = Request(
+        name=name,
+        source=one_source(file, message, "--message"),
+        key=key,
+        form=form,
+        key_from=key_from,
+        type=type_,
+        transaction=transaction,
+        producer=producer,
+    )
+
+    async def work(client: StreamingClient) -> Produced:
+        return await send_input(client, request)
+
+    done = with_streaming(session, work)
+    if session.is_json:
+        print_json(done)
+    elif done.first is None or done.last is None:
+        print("nothing was sent: the input is empty")
+    elif transaction:
+        txn = f"txn {name} {done.producer} {done.epoch} {done.transaction}"
+        print(f"sent {counted(done.count, 'message')} at seq {done.first.seq}, together: {txn}")
+    else:
+        print(f"sent {counted(done.count, 'message')}, seq {done.first.seq} .. {done.last.seq}")
+    sys.stdout.flush()

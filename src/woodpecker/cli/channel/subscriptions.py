@@ -1,0 +1,182 @@
+"""``woodpecker subscription list|describe|reset|delete``."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import with_streaming
+from woodpecker.core.text import one_line
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.client.channel import Channel
+    from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.subscription_admin import SubscriptionState
+    from woodpecker.streaming.core.values import Position
+
+CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")]
+Counting = Annotated[
+    float, typer.Option(min=0, metavar="S", help="count what is before each for so long at most")
+]
+COUNT_FOR_S = 5.0
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = Group(help="Subscriptions of a channel: how far they are, and moving them.")
+    group.command("list")(list_subscriptions)
+    group.command("describe")(describe)
+    group.command("reset")(reset)
+    group.command("delete")(delete)
+    app.add_typer(group, name="subscription")
+
+
+def list_subscriptions(
+    ctx: typer.Context, name: ChannelName, count_for_s: Counting = COUNT_FOR_S
+) -> None:
+    """List the subscriptions of a channel, with what is not acknowledged yet."""
+    session: Session = ctx.obj
+
+    async def work(client: StreamingClient) -> list[dict[str, Any]]:
+        channel = await client.open_channel(name)
+        states = await channel.subscriptions()
+        return list(await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states)))
+
+    found = with_streaming(session, work)
+    if session.is_json:
+        print_json(found)
+        return
+    head = ("subscription", "position", "messages", "size", "behind", "holder")
+    rows = [
+        (one["cursor"], _position(one), *_lag_texts(one["lag"]), one["holder"]) for one in found
+    ]
+    print_table(head, rows)
+
+
+def describe(
+    ctx: typer.Context,
+    name: ChannelName,
+    cursor: CursorName,
+    count_for_s: Counting = COUNT_FOR_S,
+) -> None:
+    """Show a subscription: where it is, who has it, its filter, what is not acknowledged yet."""
+    session: Session = ctx.obj
+
+    async def work(client: StreamingClient) -> dict[str, Any]:
+        from woodpecker.errors import NotFound
+
+        channel = await client.open_channel(name)
+        for state in await channel.subscriptions():
+            if state.name == cursor:
+                whole = await _facts(channel, state, count_for_s)
+                return {**whole, "lag": await channel.lag(cursor, count_for_s=count_for_s)}
+        raise NotFound(
+            f"channel {name!r} has no subscription {cursor!r}: see `woodpecker subscription list {name}`"
+        )
+
+    found = with_streaming(session, work)
+    if session.is_json:
+        print_json(found)
+        return
+    messages, size, behind = _lag_texts(found["lag"])
+    where = found["where"]
+    wanted = [f"{part} {where[part]}" for part in ("type", "key") if where[part] is not None]
+    wanted += [f"property {key}={value}" for key, value in where["properties"]]
+    print_facts(
+        {
+            "subscription": cursor,
+            "position": f"all below seq {found['seq']}.{found['index']} is acknowledged",
+            "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
+            "holder": one_line(found["holder"]),
+            "only": "\n".join(map(one_line, wanted)),
+        }
+    )
+
+
+def reset(
+    ctx: typer.Context,
+    name: ChannelName,
+    cursor: CursorName,
+    position: Annotated[
+        str,
+        typer.Argument(
+            metavar="POSITION", help="earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
+        ),
+    ],
+) -> None:
+    """Let a subscription go on from POSITION. Whoever has it open is fenced."""
+    session: Session = ctx.obj
+    session.writable()
+
+    async def work(client: StreamingClient) -> Position:
+        from woodpecker.cli.channel.message_output import start_of
+
+        channel = await client.open_channel(name)
+        return await channel.reset_subscription(cursor, start_of(position, "POSITION"))
+
+    place = with_streaming(session, work)
+    if session.is_json:
+        print_json({"cursor": cursor, "seq": place.seq, "index": place.index})
+    else:
+        print(f"subscription {cursor} goes on from seq {place.seq}.{place.index}")
+
+
+def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
+    """Delete a subscription; it holds back no messages any more."""
+    session: Session = ctx.obj
+    session.writable()
+
+    async def work(client: StreamingClient) -> None:
+        await (await client.open_channel(name)).delete_subscription(cursor)
+
+    with_streaming(session, work)
+    if session.is_json:
+        print_json({"cursor": cursor, "deleted": True})
+    else:
+        print(f"subscription {cursor} is deleted")
+
+
+async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float) -> dict[str, Any]:
+    from woodpecker.errors import OutOfRange
+
+    try:
+        lag = await channel.partition(state.partition).lag(state.name, count_for_s=count_for_s)
+    except OutOfRange:
+        lag = None
+    where = state.where
+    return {
+        "cursor": state.name,
+        "partition": state.partition,
+        "seq": state.position.seq,
+        "index": state.position.index,
+        "holder": state.holder,
+        "where": {
+            "type": where.type,
+            "key": None if where.key is None else where.key.decode(errors="replace"),
+            "properties": [
+                (name.decode(errors="replace"), value.decode(errors="replace"))
+                for name, value in where.properties
+            ],
+        },
+        "lag": lag,
+    }
+
+
+def _position(facts: dict[str, Any]) -> str:
+    part = f"{facts['partition']}: " if facts["partition"] else ""
+    return f"{part}{facts['seq']}.{facts['index']}"
+
+
+def _lag_texts(lag: Any) -> tuple[str, str, str]:  # noqa: ANN401  a Lag, or None
+    """Messages, size, time."""
+    if lag is None:
+        return "its next messages are trimmed", "", ""
+    more = "" if lag.is_exact else "over "
+    behind = "" if not lag.messages else f"{lag.seconds:.1f} s"
+    return f"{more}{lag.messages}", more + bytes_text(lag.bytes), behind

@@ -1,0 +1,82 @@
+"""``woodpecker channel trim``."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.output import bytes_text, counted, print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import with_streaming
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.trimming import ChannelTrim
+
+
+def add_to(group: typer.Typer) -> None:
+    """Register the command of this file."""
+    group.command("trim")(trim)
+
+
+def trim(
+    ctx: typer.Context,
+    name: ChannelName,
+    before: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME|SEQ", help="the first messages to keep: a time, 30d (ago), latest, a seq"
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="show what would go, and change nothing")
+    ] = False,
+    hold: Annotated[
+        bool, typer.Option("--hold", help="stop at the subscription that is furthest behind")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")] = False,
+) -> None:
+    """Drop old messages of a channel. Other channels in the same log keep theirs.
+
+    The disk has room again when all channels of that log have dropped what is as old.
+    """
+    from woodpecker.cli.channel.message_output import start_of
+
+    session: Session = ctx.obj
+    if not dry_run:
+        session.writable()
+    start = start_of(before, "--before")
+
+    def run(*, dry_run: bool) -> ChannelTrim:
+        async def work(client: StreamingClient) -> ChannelTrim:
+            channel = await client.open_channel(name)
+            return await channel.trim(start, dry_run=dry_run, hold=hold)
+
+        return with_streaming(session, work)
+
+    if not dry_run and not yes and sys.stdin.isatty():
+        found = run(dry_run=True)
+        typer.confirm(f"drop {_size(found)} of channel {name}?", abort=True, err=True)
+    report = run(dry_run=dry_run)
+    if session.is_json:
+        facts = asdict(report)
+        print_json({"seq": facts.pop("position")["seq"], **facts})
+        return
+    print(f"channel {name} {'would begin' if dry_run else 'begins'} at seq {report.position.seq}")
+    print(f"{'it would drop' if dry_run else 'dropped'} {_size(report)}")
+    if report.held_by:
+        print(f"held by subscription {report.held_by}")
+    for cursor in report.behind:
+        print(
+            f"subscription {cursor} has not acknowledged all of that: it goes on after "
+            f"`woodpecker subscription reset {name} {cursor} earliest`"
+        )
+
+
+def _size(report: ChannelTrim) -> str:
+    more = "" if report.is_exact else "over "
+    return f"{more}{counted(report.messages, 'message')}, {bytes_text(report.bytes)}"

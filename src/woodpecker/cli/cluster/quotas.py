@@ -1,0 +1,119 @@
+"""``woodpecker quota set|list|remove``: limits that the channels of a prefix share."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.cluster.users import change
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.output import bytes_text, print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.log.plan import parse_size
+from woodpecker.errors import NotFound
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.streaming.core.access import Quota, Rules
+
+Names = Annotated[
+    str, typer.Argument(metavar="CHANNELS", help="a name; with * at the end all that begin so")
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = Group(help="Limits that the channels of a prefix share.")
+    group.command("set")(set_quota)
+    group.command("list")(list_quotas)
+    group.command("remove")(remove)
+    app.add_typer(group, name="quota")
+
+
+def set_quota(
+    ctx: typer.Context,
+    names: Names,
+    rate: Annotated[
+        str | None, typer.Option(metavar="SIZE/s", help="written in a second: 5MB/s")
+    ] = None,
+    kept: Annotated[
+        str | None, typer.Option(metavar="SIZE", help="messages that are there: 10GB")
+    ] = None,
+    channels: Annotated[int | None, typer.Option(min=1, help="so many channels")] = None,
+    consumers: Annotated[int | None, typer.Option(min=1, help="so many at once")] = None,
+) -> None:
+    """Set the limits of all channels with such names together; those that are not given end."""
+    from woodpecker.streaming.core.access import Quota
+
+    quota = Quota(
+        bytes_s=0 if rate is None else int(parse_size(rate, "--rate")),
+        bytes_kept=0 if kept is None else int(parse_size(kept, "--kept")),
+        channels=channels or 0,
+        consumers=consumers or 0,
+    )
+    _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}")
+
+
+def remove(ctx: typer.Context, names: Names) -> None:
+    """Remove a quota."""
+    from woodpecker.streaming.core.access import Quota
+
+    _change(ctx, names, Quota(), f"the quota of {names} is removed")
+
+
+def list_quotas(ctx: typer.Context) -> None:
+    """List quotas."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> Rules:
+        from woodpecker.app.streaming import access_of
+
+        return await access_of(client).load()
+
+    quotas = session.with_client(work, reads=True).quotas
+    if session.is_json:
+        print_json([_facts(names, quota) for names, quota in quotas.items()])
+        return
+    rows = [
+        (
+            names,
+            f"{bytes_text(quota.bytes_s)}/s" if quota.bytes_s else "",
+            bytes_text(quota.bytes_kept) if quota.bytes_kept else "",
+            quota.channels or "",
+            quota.consumers or "",
+        )
+        for names, quota in quotas.items()
+    ]
+    print_table(("names", "rate", "kept", "channels", "consumers"), rows)
+
+
+def _facts(names: str, quota: Quota) -> dict[str, object]:
+    return {
+        "names": names,
+        "bytes_s": quota.bytes_s or None,
+        "bytes_kept": quota.bytes_kept or None,
+        "channels": quota.channels or None,
+        "consumers": quota.consumers or None,
+    }
+
+
+def _text(quota: Quota) -> str:
+    found = [
+        f"{bytes_text(quota.bytes_s)}/s" if quota.bytes_s else "",
+        f"{bytes_text(quota.bytes_kept)} kept" if quota.bytes_kept else "",
+        f"{quota.channels} channels" if quota.channels else "",
+        f"{quota.consumers} consumers" if quota.consumers else "",
+    ]
+    return ", ".join(part for part in found if part) or "none"
+
+
+def _change(ctx: typer.Context, names: str, quota: Quota, text: str) -> None:
+    from woodpecker.streaming.core import users
+
+    def decide(before: Rules) -> Rules:
+        if quota == users.NO_QUOTA and names not in before.quotas:
+            raise NotFound(f"there is no quota of {names!r}; `woodpecker quota list` shows them")
+        return users.with_quota(before, names, quota)
+
+    change(ctx, decide, text)

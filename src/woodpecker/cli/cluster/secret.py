@@ -1,0 +1,68 @@
+"""``woodpecker cluster secret``: by which members know one another, and clients that cannot read the store."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.cluster.audit import note
+from woodpecker.cli.common.exposure import warn_of_readable_secret
+from woodpecker.cli.common.output import print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.errors import NotFound
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+
+
+def add_to(cluster: typer.Typer) -> None:
+    """Register the command; ``cluster``: the group of that name."""
+    cluster.command("secret")(secret)
+
+
+def secret(
+    ctx: typer.Context,
+    demand: Annotated[
+        bool,
+        typer.Option("--demand", help="from now on refuse who knows neither it nor a user's key"),
+    ] = False,
+    renew: Annotated[
+        bool,
+        typer.Option("--renew", help="make a new one; for 15 seconds the old one counts as well"),
+    ] = False,
+) -> None:
+    """Print the secret that the cluster keeps in its store, for clients that cannot read that: WOODPECKER_SECRET_FILE.
+
+    Who knows it may do everything. Without users and --demand, members let in everybody who reaches them.
+    """
+    session: Session = ctx.obj
+    found = session.with_client(lambda client: _work(client, demand=demand, renew=renew))
+    if session.is_json:
+        print_json({"secret": found, "demanded": demand})
+        return
+    print(found)
+    if demand:
+        typer.echo(
+            "channels are open to users and to who knows this secret; Kafka's clients have to be users",
+            err=True,
+        )
+
+
+async def _work(client: Client, *, demand: bool, renew: bool) -> str:
+    from dataclasses import replace
+
+    from woodpecker.app.streaming import access_of
+
+    access = access_of(client)
+    if not (await access.load()).secrets:
+        raise NotFound("no service has run on this store: start one with `woodpecker up`")
+    if renew:
+        await access.renew_secret()
+        await note(client, "members know one another by a new secret")
+    if demand:
+        await access.change(lambda rules: replace(rules, demands_secret=True))
+        await note(client, "the cluster's secret is demanded")
+    if demand or renew:
+        warn_of_readable_secret(client.environment.catalog.store.url)
+    return (await access.load()).secrets[0]

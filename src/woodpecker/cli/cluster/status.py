@@ -1,0 +1,391 @@
+"""``woodpecker status`` and ``cluster mode``: who is there, what a message survives, and the decision about that."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.cluster import nodes, stream_nodes
+from woodpecker.cli.cluster.open_ports import open_ports
+from woodpecker.cli.common.output import bytes_text, print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.tables import table_lines
+from woodpecker.core.durability import promise
+from woodpecker.core.ids import Kind
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+
+if TYPE_CHECKING:
+    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.client.client import Client
+    from woodpecker.core.manifest import Segment
+    from woodpecker.core.membership import NodeRecord as JournalRecord
+    from woodpecker.server.console.answers import Need
+    from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
+    from woodpecker.streaming.requests import ClusterState
+
+AT_ONCE = 4  # logs that roll at a time: each is a short pause of its channels
+JOURNALS = 3
+LOOK_MS = 500.0
+MODE_TIMEOUT_MS = 60_000.0
+
+
+class Mode(StrEnum):
+    """Where new messages of channels go first."""
+
+    OBJECT = "object"
+    QUORUM = "quorum"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cluster:
+    """What is on record, and who answers."""
+
+    members: Sequence[dict[str, Any]]  # as ``stream_nodes.facts``
+    records: Sequence[NodeRecord]
+    journals: Sequence[JournalRecord]
+    answering: frozenset[str]  # names of journals
+    pchannels: Sequence[PchannelRecord]
+
+
+def add_to(app: typer.Typer, cluster: typer.Typer) -> None:
+    """Register the commands of this file; ``cluster``: the group of that name."""
+    app.command("status")(status)
+    cluster.command("mode")(mode)
+    cluster.command("upgrade")(upgrade)
+
+
+async def look(session: Session, client: Client) -> Cluster:
+    """Read all records, and ask each process whether it is there. Raises: Unavailable."""
+    from woodpecker.app.client import cluster_of
+    from woodpecker.core.membership import NodeState
+    from woodpecker.metadata.node_records import NodeRecords
+
+    env = client.environment
+    store = env.catalog.store
+    records = await stream_nodes.records(client)
+    found = [stored.record for stored in await NodeRecords(store, env.runtime).all()]
+    journals = [record for record in found if record.state is not NodeState.FORGOTTEN]
+    there = cluster_of(client)
+    members = await stream_nodes.facts(
+        session, client, records
+    )  # first: loading gRPC holds up the loop
+    answers = await asyncio.gather(*(nodes.answers(record, there) for record in journals))
+    return Cluster(
+        members=members,
+        records=records,
+        journals=journals,
+        answering=frozenset(
+            record.node for record, is_there in zip(journals, answers, strict=True) if is_there
+        ),
+        pchannels=await stream_nodes.pchannels(client),
+    )
+
+
+async def open_segments(client: Client, cluster: Cluster) -> dict[str, Segment]:
+    """The open segment of each pchannel's log that has one, by the log's name."""
+    catalog, gate = client.environment.catalog, asyncio.Semaphore(AT_ONCE)
+
+    async def read(log: str) -> Segment | None:
+        async with gate:
+            try:
+                return (await catalog.read(log)).open_segment
+            except NotFound:
+                return None
+
+    logs = [record.log for record in cluster.pchannels]
+    found = await asyncio.gather(*map(read, logs))
+    return {log: segment for log, segment in zip(logs, found, strict=True) if segment is not None}
+
+
+# ------------------------------------------------------------------------------------- status
+
+
+def status(ctx: typer.Context) -> None:
+    """Show who is there, what an acknowledged message survives, and what needs attention."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> dict[str, Any]:
+        cluster = await look(session, client)
+        segments = await open_segments(client, cluster)
+        state = await _ask_leader(session, client, cluster)
+        exposed = await open_ports(session, client, cluster.members)
+        survives = await _promise(client, cluster, segments)
+        return _facts(client, cluster, segments, state, exposed, survives)
+
+    found = session.with_client(work, reads=True)
+    if session.is_json:
+        print_json(found)
+        return
+    for line in _lines(found):
+        print(line)
+
+
+async def _promise(client: Client, cluster: Cluster, segments: dict[str, Segment]) -> str:
+    """What a message survives; where no segment is open, because none can be, what the next one waits for."""
+    from woodpecker.core.membership import NodeState
+
+    kinds = {segment.kind for segment in segments.values()}
+    if not kinds and cluster.pchannels:
+        with suppress(NotFound):
+            manifest = await client.environment.catalog.read(cluster.pchannels[0].log)
+            kinds = {manifest.options.mode}
+    drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
+    return promise(kinds, len(cluster.answering - drained))
+
+
+async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> ClusterState | None:
+    """What the coordinator knows; None: no member answers, so nobody could relay the question."""
+    from woodpecker.cli.cluster.assignments import cluster_state
+    from woodpecker.cli.common.stream_session import access_from_store, work_with_desk
+
+    addresses = [member["address"] for member in cluster.members if member["answers"]]
+    if not addresses:
+        return None
+    try:
+        access = await access_from_store(client, session.access)
+        async with asyncio.timeout(5):
+            return await work_with_desk(addresses, access, cluster_state)
+    except (WoodpeckerError, TimeoutError):
+        return None
+
+
+def _facts(
+    client: Client,
+    cluster: Cluster,
+    segments: dict[str, Segment],
+    state: ClusterState | None,
+    exposed: Sequence[Need],
+    survives: str,
+) -> dict[str, Any]:
+    from woodpecker.server.console.attention import needs_of
+
+    kinds = {segment.kind for segment in segments.values()}
+    journals = {record.node: record for record in cluster.journals}
+    unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
+    needs = [] if state is None else needs_of(state, cluster.journals)
+    needs += exposed
+    members = [
+        {
+            "name": member["node"],
+            "address": member["address"].rpartition(":")[0],
+            "zone": member["zone"],
+            "answers": member["answers"],
+            "leads": state is not None and state.coordinator == member["address"],
+            "pchannels": None
+            if member["pchannels"] is None
+            else stream_nodes.held(member["pchannels"]),
+            "journal": _journal(journals.pop(member["node"], None), cluster.answering),
+        }
+        for member in cluster.members
+        if member["up"] or member["node"] in journals
+    ]
+    return {
+        "members": members,
+        "journals": [
+            {"name": name, "address": record.address, "answers": name in cluster.answering}
+            for name, record in journals.items()
+        ],
+        "modes": sorted(str(kind) for kind in kinds),
+        "metadata": client.environment.catalog.store.url,
+        "promise": survives,
+        "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
+        "needs": [
+            {"level": need.level, "text": need.text, "command": need.command} for need in needs
+        ],
+    }
+
+
+def _journal(record: JournalRecord | None, answering: frozenset[str]) -> str | None:
+    if record is None:
+        return None
+    if record.node not in answering:
+        return "does not answer"
+    full = ("", ", fills up", ", is full")[min(record.load.pressure, 2)]
+    return f"{bytes_text(record.load.unsealed_bytes)}{full}"
+
+
+def _lines(found: dict[str, Any]) -> list[str]:
+    members = found["members"]
+    if not members:
+        return ["No service runs on this store: start one with `woodpecker up`."]
+    count = f"{len(members)} member{'s' if len(members) > 1 else ''}"
+    modes = " and ".join(found["modes"])
+    lines = [
+        ", ".join(
+            filter(None, (count, modes and f"mode {modes}", f"metadata in {found['metadata']}"))
+        )
+    ]
+    lines.append(found["promise"])
+    if found["unsealed_bytes"]:
+        lines.append(f"Not in the bucket yet: {bytes_text(found['unsealed_bytes'])}.")
+    rows = [
+        (
+            each["name"], each["address"], each["zone"], _does(each),
+            "" if each["pchannels"] is None else each["pchannels"], each["journal"] or "none",
+        )
+        for each in members
+    ]  # fmt: skip
+    lines += [
+        "",
+        *table_lines(("member", "address", "zone", "state", "pchannels", "journal"), rows, None),
+    ]
+    lines += [f"journal {each['name']} at {each['address']}" for each in found["journals"]]
+    if found["needs"]:
+        lines += ["", *(f"{need['text']}  {need['command']}" for need in found["needs"])]
+    return lines
+
+
+def _does(member: dict[str, Any]) -> str:
+    if not member["answers"]:
+        return "away: start it again"
+    return "leads" if member["leads"] else "serves"
+
+
+# --------------------------------------------------------------------------------------- mode
+
+
+def mode(
+    ctx: typer.Context,
+    wanted: Annotated[Mode, typer.Argument(metavar="object|quorum")],
+    yes: Annotated[bool, typer.Option("--yes", help="although members share a machine")] = False,
+) -> None:
+    """Say where new messages go first: into the bucket, or onto the disks of three members, which is quicker.
+
+    The weaker promise of `quorum` holds until messages are in the bucket, minutes later. Can be repeated.
+    """
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> str:
+        cluster = await look(session, client)
+        if not cluster.pchannels:
+            raise NotFound("no service has run on this store: start one with `woodpecker up`")
+        if wanted is Mode.QUORUM:
+            check_journals(cluster, is_sure=yes)
+        kind = _kind(client, wanted)
+        await _alter(client, cluster, kind)
+        await _roll(session, client, cluster, kind)
+        return promise([kind], len(cluster.answering))
+
+    said = session.with_client(work)
+    if session.is_json:
+        print_json({"mode": wanted, "promise": said})
+    else:
+        print(f"mode {wanted}: {said}")
+
+
+def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
+    """Raises: InvalidRequest: fewer than three answer, or two share a machine."""
+    count = len(cluster.answering)
+    if count < JOURNALS:
+        raise InvalidRequest(
+            f"mode quorum needs {JOURNALS} journals that answer, there are {count}: give members --dir; with two "
+            "machines stay with object"
+        )
+    machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
+    hosts = [machines.get(name) or name for name in cluster.answering]
+    if len(set(hosts)) < len(hosts) and not is_sure:
+        raise InvalidRequest(
+            "two journals share a machine: with it both copies of a message would be lost; --yes does it anyway"
+        )
+
+
+def _kind(client: Client, wanted: Mode) -> Kind:
+    """A directory has no objects to append to: there ``object`` means its files."""
+    if wanted is Mode.QUORUM:
+        return Kind.QUORUM
+    return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
+
+
+async def _alter(client: Client, cluster: Cluster, kind: Kind) -> None:
+    for record in cluster.pchannels:
+        log = await client.open_log(record.log)
+        if (await client.environment.catalog.read(record.log)).options.mode is not kind:
+            await log.alter(mode=str(kind))
+
+
+async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) -> None:
+    """Until no open segment is of another kind. Raises: Unavailable: some are left; repeat it."""
+    from woodpecker.cli.common.stream_session import way_from_store, work_with_desk
+    from woodpecker.errors import Unavailable
+
+    by_log = {record.log: record.name for record in cluster.pchannels}
+    runtime = client.environment.runtime
+    until_ms = runtime.monotonic_ms() + MODE_TIMEOUT_MS
+
+    async def work(desk: Desk) -> None:
+        shown = -1
+        while True:
+            segments = await open_segments(client, cluster)
+            left = {log: each for log, each in segments.items() if each.kind is not kind}
+            if not left:
+                print(f"all {len(by_log)} pchannels are in mode {kind}", file=sys.stderr)
+                return
+            if runtime.monotonic_ms() > until_ms:
+                raise Unavailable(
+                    f"{len(left)} pchannels still write in their old mode, {by_log[next(iter(left))]} among them: "
+                    "repeat the command"
+                )
+            if len(left) != shown:
+                shown = len(left)
+                print(
+                    f"{shown} of {len(by_log)} pchannels still write in their old mode",
+                    file=sys.stderr,
+                )
+            await _ask_to_roll(desk, [by_log[log] for log in left])
+            await runtime.sleep_ms(LOOK_MS)
+
+    await work_with_desk(*await way_from_store(client, session.access), work)
+
+
+async def _ask_to_roll(desk: Desk, pchannels: Sequence[str]) -> None:
+    """Asking again does no harm. Raises: Unavailable."""
+    from woodpecker.streaming.requests import Roll
+
+    gate = asyncio.Semaphore(AT_ONCE)
+
+    async def ask(pchannel: str) -> None:
+        async with gate:
+            await desk.ask_owner(
+                pchannel, Roll(pchannel=pchannel), f"change the mode of {pchannel}"
+            )
+
+    await asyncio.gather(*map(ask, pchannels))
+
+
+# ------------------------------------------------------------------------------------ upgrade
+
+
+def upgrade(ctx: typer.Context) -> None:
+    """Let members write what this version knows, once all run it. Older versions can no longer open the store then."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> int:
+        from woodpecker.metadata.node_records import NodeRecords
+        from woodpecker.streaming.core.refusals import Refused
+        from woodpecker.streaming.metadata.features import raise_level
+        from woodpecker.streaming.metadata.store import StreamRecords
+
+        env = client.environment
+        journals = [each.record for each in await NodeRecords(env.catalog.store, env.runtime).all()]
+        old = [record.node for record in journals if record.is_up and not record.beat_ms]
+        if old:
+            raise InvalidRequest(
+                f"journals {', '.join(old)} are of an older version: upgrade or forget them first"
+            )
+        try:
+            return (await raise_level(StreamRecords(env.catalog.store, env.runtime))).level
+        except Refused as error:
+            raise InvalidRequest(error.refusal.message) from None
+
+    level = session.with_client(work)
+    if session.is_json:
+        print_json({"features": level})
+    else:
+        print(f"the store is at feature level {level}")

@@ -1,0 +1,184 @@
+"""Streaming nodes among the nodes of a cluster: `node list`, `show`, `drain`, `cancel-drain`, `forget`."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Any
+
+from woodpecker.cli.cluster.assignments import node_state
+from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
+
+if TYPE_CHECKING:
+    from woodpecker.cli.common.session import Session
+    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.client.client import Client
+    from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
+    from woodpecker.streaming.frames import NodeStatus
+    from woodpecker.streaming.ports import Dialer
+    from woodpecker.streaming.requests import NodeInfo
+
+ROLE = "streaming"
+ANSWER_TIMEOUT_S = 2.0
+LOOK_MS = 500.0
+SILENCE_MS = 10_000.0  # who has not beaten for so long does not live
+
+
+async def records(client: Client) -> list[NodeRecord]:
+    """Those on record. Raises: Unavailable."""
+    from woodpecker.streaming.codec.records import NODES
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+    env = client.environment
+    found = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
+    return [stored.record for stored in found.values() if not stored.record.is_forgotten]
+
+
+async def pchannels(client: Client) -> list[PchannelRecord]:
+    """Those there are. Raises: Unavailable."""
+    from woodpecker.streaming.codec.records import PCHANNELS
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+    env = client.environment
+    found = await StreamRecords(env.catalog.store, env.runtime).all(PCHANNELS)
+    return [stored.record for stored in found.values()]
+
+
+async def facts(session: Session, client: Client, found: list[NodeRecord]) -> list[dict[str, Any]]:
+    """What is known of each, and whether it answers now."""
+    from woodpecker.streaming.store_proof import of_other_stores
+
+    dialer = await _dialer(session, client) if found else None
+    try:
+        known = await asyncio.gather(*(_facts(record, dialer) for record in found))
+        if dialer is None:
+            return known
+        # In a copy of a store, those who answer may be the original's members: here they are gone.
+        answering = [each["address"] for each in known if each["answers"]]
+        others = await of_other_stores(dialer, client.environment.catalog.store, answering)
+        return [
+            await _facts(replace(record, is_up=False), dialer) if record.address in others else each
+            for record, each in zip(found, known, strict=True)
+        ]
+    finally:
+        if dialer is not None:
+            await dialer.close()
+
+
+async def _dialer(session: Session, client: Client) -> Dialer | None:
+    """None: the extra is not installed, so nobody can be asked."""
+    from woodpecker.app.streaming import make_dialer
+    from woodpecker.cli.common.stream_session import access_from_store
+    from woodpecker.runtime.runtime import SystemRuntime
+
+    with suppress(InvalidRequest):
+        return make_dialer(SystemRuntime(), await access_from_store(client, session.access))
+    return None
+
+
+async def _facts(record: NodeRecord, dialer: Dialer | None) -> dict[str, Any]:
+    status = None if dialer is None or not record.is_up else await _status(record, dialer)
+    answers = status is not None and status.incarnation == record.incarnation
+    is_gone = not answers and not (
+        record.is_up and dialer is None
+    )  # without a dialer nobody was asked
+    return {
+        "node": record.node,
+        "role": ROLE,
+        "state": node_state(not is_gone, record.draining, record.frozen),
+        "up": record.is_up,
+        "answers": answers,
+        "address": record.address,
+        "zone": record.zone,
+        "incarnation": record.incarnation,
+        "version": record.version,
+        "pchannels": None if status is None else [asdict(each) for each in status.pchannels],
+        "memory_bytes": None if status is None else status.memory_bytes,
+    }
+
+
+def held(pchannels: list[dict[str, Any]]) -> int:
+    """How many it has: it also tells of pchannels that it has given up."""
+    from woodpecker.streaming.core.assignment import HOLDING
+
+    return sum(each["state"] in HOLDING for each in pchannels)
+
+
+async def _status(record: NodeRecord, dialer: Dialer) -> NodeStatus | None:
+    from woodpecker.streaming.core.refusals import Refused
+    from woodpecker.streaming.frames import WatchStatus
+
+    stream = dialer.endpoint(record.address).status()
+    try:
+        async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            await stream.send(WatchStatus(epoch=0))
+            return await stream.receive()
+    except (TimeoutError, Refused):
+        return None
+    finally:
+        stream.cut()
+
+
+async def drain(session: Session, client: Client, node: str, *, on: bool, wait: bool) -> NodeInfo:
+    """Drain a node, or take it back. Raises: NotFound, Unavailable."""
+    from woodpecker.cli.common.stream_session import way_from_store, work_with_desk
+    from woodpecker.streaming.requests import Drain
+
+    async def work(desk: Desk) -> NodeInfo:
+        request = Drain(node=node, draining=on)
+        info = await desk.ask(request, f"drain node {node}", changes=True)
+        return await _watch(desk, node) if wait and on else info
+
+    return await work_with_desk(*await way_from_store(client, session.access), work)
+
+
+async def forget(session: Session, client: Client, node: str) -> None:
+    """Remove the record of a node that is gone for good.
+
+    Raises: NotFound; InvalidRequest: it lives; Unavailable, OutcomeUnknown.
+    """
+    from woodpecker.streaming.codec.records import NODES
+    from woodpecker.streaming.metadata.node_session import forget_node
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+    env = client.environment
+    streams, key = StreamRecords(env.catalog.store, env.runtime), NODES.key(node)
+    seen = await streams.load(key)
+    if seen.record is None or seen.version is None:
+        raise NotFound(f"no streaming node {node!r} has ever registered")
+    lives = (
+        f"node {node} is running at {seen.record.address}: drain it, then stop it, then forget it"
+    )
+    if (await facts(session, client, [seen.record]))[0]["answers"]:
+        raise InvalidRequest(lives)
+    if seen.record.is_up:  # it may be out of reach from here only
+        await env.runtime.sleep_ms(SILENCE_MS)
+    try:
+        await forget_node(streams, seen.record, seen.version)
+    except Conflict:
+        raise InvalidRequest(lives) from None
+
+
+async def _watch(desk: Desk, node: str) -> NodeInfo:
+    """Until it has nothing left, with a line on stderr for each change."""
+    from woodpecker.cli.cluster.assignments import cluster_state
+    from woodpecker.runtime.runtime import SystemRuntime
+
+    runtime, shown = SystemRuntime(), ""
+    while True:
+        found = [info for info in (await cluster_state(desk)).nodes if info.node == node]
+        if not found:
+            raise NotFound(f"no streaming node {node!r} is known to the coordinator")
+        info = found[0]
+        if info.safe_to_terminate:
+            return info
+        if not info.draining:
+            raise Unavailable(f"node {node} is not draining: the drain was cancelled")
+        line = f"{len(info.pchannels)} pchannels to move"
+        line += f"; waits for {info.waits_for}" if info.waits_for else ""
+        if line != shown:
+            print(f"node {node} is draining: {line}", file=sys.stderr)
+            shown = line
+        await runtime.sleep_ms(LOOK_MS)

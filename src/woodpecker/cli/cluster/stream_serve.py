@@ -1,0 +1,129 @@
+"""``woodpecker coordinator serve`` and ``node serve``: separate processes of the streaming service."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.setting_flags import with_settings
+from woodpecker.config import SETTINGS, Config
+from woodpecker.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from woodpecker.server.roles.streaming import ProcessSettings, Ready
+
+COMMON = (
+    "secret_file", "tls_ca", "tls_cert", "tls_key",
+    "streaming.listen", "streaming.advertise", "streaming.http", "streaming.console",
+    "streaming.client_certificates",
+    "streaming.session_ttl_ms", "streaming.beat_ms",
+)  # fmt: skip
+STORE = ("store", "metadata", "buffer")
+COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
+NODE_FLAGS = (
+    *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
+    "streaming.direct_port", "streaming.kafka_client_certificates",
+)  # fmt: skip
+
+Kafka = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="[NAME@]HOST:PORT[=HOST:PORT]",
+        help="where Kafka's clients are served, as often as needed, or off; behind = what they are told "
+        "(WOODPECKER_STREAMING_KAFKA)",
+    ),
+]
+AsJson = Annotated[bool, typer.Option("--json", help="the ready line as JSON")]
+
+
+def add_to(app: typer.Typer, node: typer.Typer) -> None:
+    """Register the commands of this file; ``node``: the group that has those of nodes."""
+    group = Group(help="Coordinators: they say which node has what.")
+    group.callback()(_group)
+    group.command("serve")(with_settings(COORDINATOR_FLAGS)(serve_coordinator))
+    app.add_typer(group, name="coordinator")
+    node.command("serve")(with_settings(NODE_FLAGS)(serve_node))
+
+
+def _group() -> None:
+    return
+
+
+def serve_coordinator(ctx: typer.Context, flags: dict[str, Any], as_json: AsJson = False) -> None:
+    """Run a coordinator until Ctrl-C or SIGTERM. Any number may run: one leads, the others stand by."""
+    session: Session = ctx.obj
+    session = session.with_flags(flags)
+    settings = settings_of(session.config, coordinator=True, node=False)
+    _run(settings, as_json=as_json or session.is_json)
+
+
+def serve_node(
+    ctx: typer.Context, flags: dict[str, Any], kafka: Kafka = None, as_json: AsJson = False
+) -> None:
+    """Run a streaming node until Ctrl-C or SIGTERM: it serves the channels that it is given."""
+    session: Session = ctx.obj
+    session = session.with_flags({**flags, **kafka_flag(kafka)})
+    settings = settings_of(session.config, coordinator=False, node=True)
+    _run(settings, as_json=as_json or session.is_json)
+
+
+def kafka_flag(addresses: list[str] | None) -> dict[str, str]:
+    """As a setting."""
+    return {"streaming.kafka": ",".join(addresses)} if addresses else {}
+
+
+def settings_of(
+    config: Config, *, coordinator: bool, node: bool, alone: bool = False
+) -> ProcessSettings:
+    """Raises: InvalidRequest: one is missing or wrong."""
+    from woodpecker.server.roles.streaming import STREAM, make_settings
+
+    if config["read_only"]:
+        raise InvalidRequest(f"read_only is set ({config.source('read_only')}): a server writes")
+
+    known = {name for name in SETTINGS if not name.startswith(("log.", "logstore."))}
+    values = {
+        setting.name.replace("streaming.", ""): chosen.value
+        for setting, chosen in config
+        if setting.name in known
+    }
+    chosen = {
+        name: value
+        for name in STREAM
+        if config.source(f"streaming.{name}") != "default"
+        and isinstance(value := values[name], int)
+    }
+    return make_settings(
+        values,
+        os.environ,
+        coordinator=coordinator,
+        node=node,
+        chosen=chosen if alone else None,
+    )
+
+
+def _run(settings: ProcessSettings, *, as_json: bool) -> None:
+    from woodpecker.cli.common.serving import run_server
+    from woodpecker.server.roles.streaming import Process
+
+    run_server(partial(Process, settings), partial(say_ready, as_json=as_json))
+
+
+def say_ready(facts: Ready, *, as_json: bool) -> None:
+    """Print the ready line."""
+    from woodpecker.cli.common.output import print_json
+
+    if as_json:
+        print_json(facts)
+    else:
+        http = f", http://{facts.http}" if facts.http else ""
+        what = f"{facts.role} {facts.node}".strip() if facts.role != "standalone" else "streaming"
+        kafka = f", Kafka on {facts.kafka}" if facts.kafka else ""
+        print(f"ready: {what} on {facts.address}{kafka}{http}, store {facts.store}")
+    sys.stdout.flush()

@@ -1,0 +1,117 @@
+"""``woodpecker ui``: the console on a store, whether or not a service runs on it."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.session import Session, run
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.rpc.credentials import Access
+    from woodpecker.streaming.client.client import StreamingClient
+
+HTTP = "127.0.0.1:7302"
+LOOK_S = 3.0  # for a service that is on record, and may be dead
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the command of this file."""
+    app.command("ui")(ui)
+
+
+def ui(
+    ctx: typer.Context,
+    http: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="where a browser finds it; loopback only")
+    ] = HTTP,
+) -> None:
+    """Show the store in a browser, until Ctrl-C. Channels and members need a service that runs on it."""
+    from woodpecker.errors import InvalidRequest
+    from woodpecker.rpc.credentials import parse_address
+    from woodpecker.server.console.origin_check import is_loopback
+
+    session: Session = ctx.obj
+    address = parse_address(http, "--http")
+    if not is_loopback(address[0]):
+        raise InvalidRequest(
+            f"--http {http} can be reached from other machines, and there is no login: use 127.0.0.1, and come "
+            "from elsewhere by `ssh -L`"
+        )
+    run(_serve(session, address))
+
+
+async def _serve(session: Session, address: tuple[str, int]) -> None:
+    import asyncio
+
+    from woodpecker.cli.common.serving import stop_signals
+    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.server.console.backend import View
+    from woodpecker.server.console.login import OWNER, OwnerOnly
+    from woodpecker.server.console.site import Console
+    from woodpecker.server.http import HttpServer
+
+    async with session.connect(reads=True) as store:
+        service = _Service(store, session.access)
+        view = View(
+            store=service.store,
+            connect=service.connect,
+            has_service=await service.answers(),
+            registry=None,
+            gate=OwnerOnly,
+            options=_options(session),
+            access=session.access,
+        )
+        console = Console(view, SystemRuntime())
+        server = HttpServer(address, {}, console)
+        try:
+            with stop_signals(at_second=lambda: sys.exit(1)) as stop:
+                link = f"http://{server.address}/#key={console.let_in(OWNER)}"
+                print(f'{{"url": "{link}"}}' if session.is_json else f"open {link}", flush=True)
+                await asyncio.shield(stop.wait())
+        finally:
+            await server.close()
+            await console.close()
+
+
+class _Service:
+    """The way to the service that the store has on record."""
+
+    def __init__(self, store: Client, access: Access) -> None:
+        self._store = store
+        self._access = access
+
+    async def store(self) -> Client:
+        return self._store
+
+    async def connect(self, timeout_s: float = 10.0) -> StreamingClient:
+        """Raises: Unavailable: none is on record."""
+        from woodpecker.app.streaming import addresses_of, make_dialer
+        from woodpecker.cli.common.stream_session import access_from_store
+        from woodpecker.runtime.runtime import SystemRuntime
+        from woodpecker.streaming.client.client import StreamingClient
+
+        dialer = make_dialer(SystemRuntime(), await access_from_store(self._store, self._access))
+        addresses = await addresses_of(self._store)
+        return StreamingClient(dialer, addresses, timeout_s=timeout_s, name="console")
+
+    async def answers(self) -> bool:
+        from woodpecker.cli.common.stream_session import way_from_store
+        from woodpecker.errors import InvalidRequest, Unavailable
+
+        try:
+            await way_from_store(self._store, self._access)  # a copy has no service of its own
+            async with await self.connect(LOOK_S) as client:
+                await client.list_channels("-")  # no name begins so
+        except (Unavailable, InvalidRequest):  # InvalidRequest: gRPC is not installed
+            return False
+        return True
+
+
+def _options(session: Session) -> tuple[str, ...]:
+    """Of a command that means the same store."""
+    given = {name: session.config.text(name) for name in ("store", "metadata", "buffer")}
+    return tuple(word for name, value in given.items() if value for word in (f"--{name}", value))

@@ -1,0 +1,194 @@
+"""``woodpecker up``: a whole service in one process, or with ``--advertise`` one member of a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.cluster.stream_serve import STORE, Kafka, kafka_flag, say_ready, settings_of
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.setting_flags import with_settings
+from woodpecker.config import Config
+from woodpecker.errors import InvalidRequest
+from woodpecker.host.home import expanded
+
+if TYPE_CHECKING:
+    from woodpecker.server.roles.member import MemberSettings
+    from woodpecker.server.roles.streaming import Process
+
+FLAGS = (
+    *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
+    "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
+    "streaming.kafka_client_certificates",
+)  # fmt: skip
+NODE = "standalone"
+LOST = (
+    "another `woodpecker up` took this store over and serves it; one of them is enough, for more "
+    "processes on one store see `woodpecker node serve`"
+)
+JOURNAL_PORT = 7100
+
+
+Advertise = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HOST",
+        help="join the cluster of this store, whose members reach this one at HOST; auto: the address from which "
+        "it reaches the store",
+    ),
+]
+Directory = Annotated[
+    Path | None,
+    typer.Option(
+        "--dir", metavar="DIR", help="of a member: directory on a local disk for its journal"
+    ),
+]
+Name = Annotated[
+    str,
+    typer.Option(
+        metavar="NAME",
+        help="of a member, never to change (default: the one in --dir, or a free one)",
+    ),
+]
+Host = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HOST",
+        help="where it listens for other shells and programs (default: as streaming.listen says; of a member: "
+        "what it advertises)",
+    ),
+]
+Port = Annotated[
+    int | None,
+    typer.Option(min=0, max=65_535, metavar="P", help="its port; 0: any that is free"),
+]
+JournalPort = Annotated[
+    int, typer.Option(min=1, max=65_535, metavar="P", help="of a member's journal")
+]
+
+
+def add_to(app: Group) -> None:
+    """Register the command of this file."""
+    app.command("up")(with_settings(FLAGS)(up))
+
+
+def up(
+    ctx: typer.Context,
+    flags: dict[str, Any],
+    advertise: Advertise = None,
+    directory: Directory = None,
+    name: Name = "",
+    host: Host = None,
+    port: Port = None,
+    journal_port: JournalPort = JOURNAL_PORT,
+    kafka: Kafka = None,
+    as_json: Annotated[bool, typer.Option("--json", help="the ready line as JSON")] = False,
+) -> None:
+    """Run a whole streaming service, until Ctrl-C or SIGTERM. With --advertise: the same line on each machine.
+
+    Kafka's clients are served at port 9092 if that is free, or where --kafka says.
+    """
+    from woodpecker.cli.common.serving import run_server
+
+    session: Session = ctx.obj
+    session = session.with_flags({**flags, **kafka_flag(kafka)})
+    say = partial(say_ready, as_json=as_json or session.is_json)
+    if session.config.source("streaming.advertise") != "default":
+        raise InvalidRequest(
+            "streaming.advertise is of `woodpecker node serve`: give `up` --advertise HOST"
+        )
+    if advertise is None:
+        _refuse_members_flags(directory, name)
+        run_server(_alone(session, host, port), say)
+        return
+    from woodpecker.server.roles import member
+
+    settings = replace(
+        _member_settings(session, advertise, host, port),
+        name=name,
+        directory=None if directory is None else expanded(directory).absolute(),
+        journal_port=journal_port,
+    )
+    run_server(partial(member.Process, settings), say)
+
+
+def _alone(session: Session, host: str | None, port: int | None) -> Callable[[], Process]:
+    """Makes a whole service of one process. Raises: InvalidRequest."""
+    from woodpecker.server.roles.streaming import Process
+
+    session = session.with_flags({"streaming.node": NODE})
+    session = session.with_flags({"streaming.listen": _listen(session.config, host, port)})
+    settings = settings_of(session.config, coordinator=True, node=True, alone=True)
+    return partial(Process, replace(settings, when_lost=LOST))
+
+
+def _listen(config: Config, host: str | None, port: int | None) -> str:
+    """Host and port as given, else those of ``streaming.listen``. Raises: InvalidRequest."""
+    from woodpecker.rpc.credentials import parse_address
+
+    set_host, set_port = parse_address(str(config["streaming.listen"]), "streaming.listen")
+    host = set_host if host is None else host
+    return f"{f'[{host}]' if ':' in host else host}:{set_port if port is None else port}"
+
+
+def _refuse_members_flags(directory: Path | None, name: str) -> None:
+    """Raises: InvalidRequest."""
+    if directory is not None:
+        raise InvalidRequest(
+            f"--dir is the journal of a member, which --advertise makes: for a service on this directory say "
+            f"--store {directory}"
+        )
+    if name:
+        raise InvalidRequest("--name is of a member, which --advertise makes")
+
+
+def _member_settings(
+    session: Session, advertise: str, host: str | None, port: int | None
+) -> MemberSettings:
+    """All but its name and what it keeps. Raises: InvalidRequest."""
+    from woodpecker.server.roles.member import (
+        LOST as NAME_LOST,
+    )
+    from woodpecker.server.roles.member import MemberSettings, advertised_host, listening_host
+
+    config = session.config
+    if config.source("store") == "default":
+        raise InvalidRequest(
+            "a member needs --store: the bucket or directory that all members share"
+        )
+    if config["buffer"] is not None:
+        raise InvalidRequest(
+            "--buffer keeps messages on the disk of one machine, where other members cannot read them: leave it out; "
+            "`woodpecker cluster mode quorum` keeps them on three"
+        )
+    at = advertised_host(advertise, session.store)
+    listen = _listen(config, host or listening_host(at), port)
+    port = int(listen.rpartition(":")[2])
+    if port == 0:
+        raise InvalidRequest("--port 0: other members have to know the port; choose one")
+    given = session.with_flags(
+        {
+            "streaming.node": "joining",
+            "streaming.listen": listen,
+            "streaming.advertise": f"{at}:{port}",
+        }
+    )
+    serving = settings_of(given.config, coordinator=True, node=True)
+    return MemberSettings(
+        serving=replace(serving, when_lost=NAME_LOST),
+        name="",
+        directory=None,
+        journal=_journal_values(config),
+        journal_port=JOURNAL_PORT,
+    )
+
+
+def _journal_values(config: Config) -> dict[str, Any]:
+    """As for ``logstore serve``: its table of the settings holds for members too."""
+    return {setting.name.replace("logstore.", ""): chosen.value for setting, chosen in config}

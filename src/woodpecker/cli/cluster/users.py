@@ -1,0 +1,231 @@
+"""``woodpecker user add|list|remove|grant|revoke``: people and programs, and what they may do with channels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.cluster.audit import note
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.exposure import warn_of_readable_secret
+from woodpecker.cli.common.output import print_json, print_table, time_text
+from woodpecker.cli.common.session import Session
+from woodpecker.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.streaming.core.access import Grant, Rules, User
+
+UserName = Annotated[str, typer.Argument(metavar="USER", help="name of the user")]
+RightName = Annotated[str, typer.Argument(metavar="RIGHT", help="read, write, manage or operate")]
+Names = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="CHANNELS...", help="names; with * at the end all that begin so"),
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = Group(help="Who may use the streaming service, and what they may do there.")
+    group.command("add")(add)
+    group.command("list")(list_users)
+    group.command("remove")(remove)
+    group.command("grant")(grant)
+    group.command("revoke")(revoke)
+    group.command("renew-secret")(renew_secret)
+    app.add_typer(group, name="user")
+
+
+def add(
+    ctx: typer.Context,
+    name: UserName,
+    read: Annotated[
+        list[str] | None,
+        typer.Option("--read", metavar="NAMES", help="may consume from these channels; repeatable"),
+    ] = None,
+    write: Annotated[
+        list[str] | None,
+        typer.Option("--write", metavar="NAMES", help="may send to these channels; repeatable"),
+    ] = None,
+    manage: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--manage", metavar="NAMES", help="may create and delete these channels; repeatable"
+        ),
+    ] = None,
+    operate: Annotated[
+        bool, typer.Option("--operate", help="may drain nodes and move pchannels")
+    ] = False,
+    certificate: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="known by this common name in a certificate; no key is made"
+        ),
+    ] = None,
+) -> None:
+    """Add a user, or a second key for one who is there. The key is shown once."""
+    from woodpecker.streaming.core.users import make_grant
+
+    session: Session = ctx.obj
+    given = {"read": read, "write": write, "manage": manage, "operate": ["*"] if operate else None}
+    grants = [make_grant(right, names) for right, all_ in given.items() for names in all_ or ()]
+
+    async def work(client: Client) -> tuple[str, Rules]:
+        from woodpecker.app.streaming import access_of
+
+        records = access_of(client)
+        key = await records.add_key(
+            name, certificate=certificate or "", grants=grants, with_key=certificate is None
+        )
+        rights = " ".join(f"{grant.right} {grant.names}" for grant in grants)
+        await note(
+            client, f"user {name} is added, or has a new key; granted: {rights or 'nothing'}"
+        )
+        warn_of_readable_secret(client.environment.catalog.store.url)
+        return key, await records.load()
+
+    key, rules = session.with_client(work)
+    user = rules.users[name]
+    if session.is_json:
+        print_json({**_facts(user), "credential": key or None})
+        return
+    if key:
+        print(key)
+    _tell(
+        f"user {name}{' and this key' if key else ''} will count everywhere within seconds", rules
+    )
+
+
+def _tell(text: str, rules: Rules) -> None:
+    """On stderr: the output is the key."""
+    typer.echo(text, err=True)
+    if len(rules.users) == 1:
+        typer.echo(
+            "this is the first user: from now on the streaming service lets in users, and who knows the "
+            "cluster's secret; everybody else is refused",
+            err=True,
+        )
+
+
+def list_users(ctx: typer.Context) -> None:
+    """List users, their keys and grants."""
+    session: Session = ctx.obj
+    rules = session.with_client(_load, reads=True)
+    if session.is_json:
+        print_json([_facts(user) for user in rules.users.values()])
+        return
+    rows = [
+        (
+            user.name,
+            ", ".join(f"{key.number} of {time_text(key.created_us // 1000)}" for key in user.keys),
+            user.certificate,
+            ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
+        )
+        for user in rules.users.values()
+    ]
+    print_table(("user", "keys", "certificate", "grants"), rows)
+
+
+async def _load(client: Client) -> Rules:
+    from woodpecker.app.streaming import access_of
+
+    return await access_of(client).load()
+
+
+def _facts(user: User) -> dict[str, object]:
+    return {
+        "name": user.name,
+        "keys": [{"number": key.number, "created_us": key.created_us} for key in user.keys],
+        "certificate": user.certificate or None,
+        "grants": [{"right": grant.right, "names": grant.names} for grant in user.grants],
+    }
+
+
+def remove(
+    ctx: typer.Context,
+    name: UserName,
+    key: Annotated[
+        int | None, typer.Option(metavar="N", help="only this key; the user stays")
+    ] = None,
+) -> None:
+    """Remove a user, or one of his keys: whoever uses it is cut off within seconds."""
+    from woodpecker.streaming.core import users
+
+    def decide(before: Rules) -> Rules:
+        if key is None:
+            return users.without_user(before, name)
+        return users.without_key(before, name, key)
+
+    what = f"user {name}" if key is None else f"key {key} of user {name}"
+    change(ctx, decide, f"{what} is removed")
+
+
+def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
+    """Let a user do something: `grant alice write 'team-a.*'`."""
+    from woodpecker.streaming.core import users
+
+    grants = _grants(right, names)
+    change(ctx, lambda before: users.granted(before, name, grants), _said(name, "may", grants))
+
+
+def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
+    """Take a grant back, as it was given."""
+    from woodpecker.streaming.core import users
+
+    grants = _grants(right, names)
+    text = _said(name, "may no longer", grants)
+    change(ctx, lambda before: users.revoked(before, name, grants), text)
+
+
+def renew_secret(ctx: typer.Context) -> None:
+    """As `cluster secret --renew`: once somebody has lost his rights on the store. Prints no secret.
+
+    It takes 15 seconds, in which the old one counts as well. The one in --secret-file stays.
+    """
+    session: Session = ctx.obj
+    text = "members know one another by a new secret"
+
+    async def work(client: Client) -> None:
+        from woodpecker.app.streaming import access_of
+
+        await access_of(client).renew_secret()
+        await note(client, text)
+
+    session.with_client(work)
+    if session.is_json:
+        print_json({"done": text})
+    else:
+        print(text)
+
+
+def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
+    from woodpecker.streaming.core.access import Right
+    from woodpecker.streaming.core.users import make_grant
+
+    if not names and right != Right.OPERATE:
+        raise InvalidRequest(f"{right}: name the channels; '*' are all of them")
+    return [make_grant(right, each) for each in names or ["*"]]
+
+
+def _said(name: str, may: str, grants: Sequence[Grant]) -> str:
+    names = " ".join(grant.names for grant in grants)
+    return f"user {name} {may} {grants[0].right} {names}"
+
+
+def change(ctx: typer.Context, decide: Callable[[Rules], Rules], text: str) -> None:
+    """Change the rules, note it for the audit trail, and say ``text``."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        from woodpecker.app.streaming import access_of
+
+        await access_of(client).change(decide)
+        await note(client, text)
+
+    session.with_client(work)
+    if session.is_json:
+        print_json({"done": text})
+    else:
+        print(text)

@@ -1,0 +1,1 @@
+"""What commands share: settings, input, output and errors."""

@@ -1,0 +1,162 @@
+"""How commands are registered, so that all of them take what hands type.
+
+A ``Group`` is a ``typer.Typer``. Its commands also take the global options (``--store``, ``--output`` ...)
+behind their name, and numbers below zero as arguments:
+
+    group = Group(help="Durable places of consumers in a log.")
+    group.command("list")(list_cursors)
+    app.add_typer(group, name="cursor")
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Annotated, Any
+
+import typer
+from typer.core import TyperCommand
+
+from woodpecker.cli.common.exits import Debug
+
+PANEL = "Options of every command"
+_BELOW_ZERO = re.compile(r"-\d")
+
+Store = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        rich_help_panel=PANEL,
+        help="file:///dir, s3://bucket/prefix, gs://, az://, oss://, cos://, wp://host:port or a directory "
+        "(WOODPECKER_STORE; default: a directory under your data folder)",
+    ),
+]
+Metadata = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        rich_help_panel=PANEL,
+        help="another metadata store: etcd://host:port/prefix, or file:///dir for one machine",
+    ),
+]
+Buffer = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        rich_help_panel=PANEL,
+        help="local directory for open segments of a bucket",
+    ),
+]
+Output = Annotated[
+    str | None,
+    typer.Option(
+        "--output",
+        "-o",
+        metavar="table|json",
+        rich_help_panel=PANEL,
+        help="how results are printed",
+    ),
+]
+Trace = Annotated[
+    bool, typer.Option("--debug", rich_help_panel=PANEL, help="show the trace of an error")
+]
+GLOBALS: dict[str, Any] = {
+    "store": Store,
+    "metadata": Metadata,
+    "buffer": Buffer,
+    "output": Output,
+    "debug": Trace,
+}
+DEFAULTS: dict[str, Any] = {"debug": False}  # of the others: None
+
+
+class Group(typer.Typer):
+    """Commands that belong together. Without arguments it prints its help."""
+
+    def __init__(self, *, help: str, **settings: Any) -> None:  # noqa: ANN401  as typer.Typer
+        super().__init__(no_args_is_help=True, help=help, **settings)
+
+    def command(self, name: str | None = None, **settings: Any) -> Callable[[Any], Any]:  # noqa: ANN401
+        """As ``typer.Typer.command``."""
+        register = super().command(name, cls=Command, **settings)
+
+        def decorate(function: Callable[..., None]) -> Callable[..., None]:
+            register(with_globals(function))
+            return function
+
+        return decorate
+
+
+def with_globals(command: Callable[..., None]) -> Callable[..., None]:
+    """Give a command the global options that it has not; they change the session in its context."""
+    signature = inspect.signature(command, eval_str=True)
+    own = dict(signature.parameters)
+    takes_context = "ctx" in own
+    if not takes_context:
+        context = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+        own = {**own, "ctx": context}
+    added = [
+        inspect.Parameter(
+            name, inspect.Parameter.KEYWORD_ONLY, default=DEFAULTS.get(name), annotation=option
+        )
+        for name, option in GLOBALS.items()
+        if name not in own
+    ]
+
+    def wrapper(**values: Any) -> None:  # noqa: ANN401  whatever the command takes
+        ctx: typer.Context = values["ctx"]
+        given = {parameter.name: values.pop(parameter.name) for parameter in added}
+        Debug.on = bool(given.pop("debug", False)) or Debug.on
+        if any(value is not None for value in given.values()):
+            ctx.obj = ctx.obj.with_flags(given)
+        if not takes_context:
+            del values["ctx"]
+        command(**values)
+
+    parameters = [*own.values(), *added]
+    wrapper.__name__, wrapper.__doc__ = command.__name__, command.__doc__
+    wrapper.__signature__ = signature.replace(  # type: ignore[attr-defined]
+        parameters=sorted(parameters, key=lambda parameter: parameter.kind)
+    )
+    wrapper.__annotations__ = {p.name: p.annotation for p in parameters}
+    return wrapper
+
+
+class Command(TyperCommand):
+    """Takes ``-1`` and ``-5m`` as arguments, where others see options that do not exist."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  click's or typer's own
+        """As ever, with arguments below zero where no parser takes them for options."""
+        with_value = {
+            name
+            for parameter in self.params
+            if parameter.param_type_name == "option" and not getattr(parameter, "is_flag", False)
+            for name in parameter.opts
+        }
+        return super().parse_args(ctx, arguments_last(args, with_value))
+
+
+def arguments_last(args: Sequence[str], with_value: set[str]) -> list[str]:
+    """The same command line with everything from the first argument below zero on behind ``--``.
+
+    ``with_value``: options that take the word after them.
+    """
+    options: list[str] = []
+    arguments: list[str] = []
+    words = iter(args)
+    for word in words:
+        if word == "--":
+            arguments.extend(words)
+        elif word in with_value:
+            options += [word, *_next(words)]
+        elif _BELOW_ZERO.match(word) or (arguments and not word.startswith("-")):
+            arguments.append(word)
+        else:
+            options.append(word)
+    return [*options, "--", *arguments] if arguments else list(args)
+
+
+def _next(words: Iterator[str]) -> list[str]:
+    word = next(words, None)
+    return [] if word is None else [word]

@@ -1,0 +1,61 @@
+"""Printing results: JSON that stays stable, or text for people."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+
+from woodpecker.cli.common.tables import table_lines
+from woodpecker.core.text import visible
+
+
+def print_json(value: object) -> None:
+    """One JSON document on one line; dataclasses become objects, bytes base64."""
+    import msgspec
+
+    sys.stdout.write(msgspec.json.encode(value).decode() + "\n")
+
+
+def print_table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    """Columns under their names, numbers to the right; a row is a line, unless a terminal is too narrow."""
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    sys.stdout.writelines(f"{line}\n" for line in table_lines(head, rows, width))
+
+
+def print_facts(facts: Mapping[str, object]) -> None:
+    """One fact a line, aligned."""
+    width = max(map(len, facts), default=0)
+    for name, value in facts.items():
+        lines = _cell(value).split("\n")
+        print(f"{name:<{width}}  {lines[0]}")
+        for line in lines[1:]:
+            print(f"{'':<{width}}  {line}")
+
+
+def _cell(value: object) -> str:
+    return "" if value is None else visible(str(value))
+
+
+def bytes_text(count: float) -> str:
+    """A size for people."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if count < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} TiB"
+
+
+def counted(count: int, what: str) -> str:
+    """``1 entry``, ``2 entries``, ``3 messages``."""
+    if count != 1:
+        what = f"{what[:-1]}ies" if what.endswith("y") else f"{what}s"
+    return f"{count} {what}"
+
+
+def time_text(milliseconds: int) -> str:
+    """A moment in UTC; empty for none."""
+    if not milliseconds:
+        return ""
+    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

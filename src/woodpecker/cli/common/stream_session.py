@@ -1,0 +1,218 @@
+"""A command's way to the streaming service: by the addresses given, else by what the store has on record."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeVar
+
+from woodpecker.cli.common.session import Session, run
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.rpc.credentials import Access
+    from woodpecker.runtime.runtime import Runtime
+    from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.routing import Routing
+    from woodpecker.streaming.ports import Dialer
+    from woodpecker.streaming.requests import Channel, Request
+
+T = TypeVar("T")
+Reply = TypeVar("Reply")
+
+ASK_TIMEOUT_S = 30.0
+QUIET_MS = 1_500.0  # a wait that is shorter is not worth a word
+PATIENCE_MS = 5_000.0  # with an address where nobody has ever answered
+
+
+def with_streaming(
+    session: Session,
+    work: Callable[[StreamingClient], Awaitable[T]],
+    *,
+    timeout_s: float | None = None,
+) -> T:
+    """Run ``work`` with an open client. Raises: Unavailable: no service is on record, or it does not answer."""
+
+    async def main() -> T:
+        from woodpecker.app.streaming import connect
+        from woodpecker.streaming.client.client import TIMEOUT_S
+
+        addresses, access = await way_to_service(session)
+        async with connect(
+            addresses,
+            timeout_s=TIMEOUT_S if timeout_s is None else timeout_s,
+            name="command",
+            secret=access.secret or None,
+            tls_ca=access.tls_ca,
+            tls_cert=access.tls_cert,
+            tls_key=access.tls_key,
+            key=access.key or None,
+        ) as client:
+            return await _telling(
+                work(client), client.environment.routing, is_named=_is_named(session)
+            )
+
+    return run(main())
+
+
+def with_desk(session: Session, work: Callable[[Desk], Awaitable[T]]) -> T:
+    """Run ``work`` with the means to ask coordinator and owners."""
+
+    async def main() -> T:
+        way = await way_to_service(session)
+        return await work_with_desk(*way, work, is_named=_is_named(session))
+
+    return run(main())
+
+
+async def work_with_desk(
+    addresses: list[str],
+    access: Access,
+    work: Callable[[Desk], Awaitable[T]],
+    *,
+    is_named: bool = False,
+) -> T:
+    """The same within an event loop, the addresses being known; ``is_named``: from who types, not from a store."""
+    from woodpecker.app.streaming import make_dialer
+    from woodpecker.runtime.runtime import SystemRuntime
+
+    runtime = SystemRuntime()
+    dialer = make_dialer(runtime, access)
+    try:
+        desk = Desk(dialer, addresses, runtime)
+        try:
+            return await _telling(work(desk), desk.routing, is_named=is_named)
+        finally:
+            await desk.close()
+    finally:
+        await dialer.close()
+
+
+def _is_named(session: Session) -> bool:
+    return session.config.text("streaming.address") is not None
+
+
+async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T:
+    """Do ``work``; what keeps it waiting is told on stderr, once until it is something else.
+
+    Raises: Unavailable: nobody has ever answered at an address that was named, which may be mistyped. Where a
+    store has it on record, a service that begins again is waited for.
+    """
+    from woodpecker.errors import Unavailable
+    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.streaming.client.calls import ADVICE
+
+    runtime = SystemRuntime()
+    begun_ms = runtime.monotonic_ms()
+
+    async def tell() -> None:
+        said = ""
+        while True:
+            await runtime.sleep_ms(QUIET_MS)
+            is_late = runtime.monotonic_ms() - begun_ms > PATIENCE_MS
+            if is_named and is_late and routing.is_anybody_there is False:
+                limit.reschedule(0)
+                return
+            if (now := routing.trouble) and now != said:
+                said = now
+                print(f"woodpecker: still trying: {now}", file=sys.stderr)
+
+    limit = asyncio.timeout(None)
+    telling = runtime.spawn(tell(), "tell what keeps the command waiting")
+    try:
+        async with limit:
+            return await work
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        raise Unavailable(f"{routing.trouble}{ADVICE}") from None
+    finally:
+        telling.cancel()
+
+
+class Desk:
+    """Asks what users of channels need not ask."""
+
+    def __init__(self, dialer: Dialer, addresses: list[str], runtime: Runtime) -> None:
+        from woodpecker.streaming.client.environment import Environment
+        from woodpecker.streaming.client.routing import Routing
+        from woodpecker.streaming.settings import DEFAULTS
+
+        self._env = Environment(
+            runtime=runtime,
+            dialer=dialer,
+            routing=Routing(runtime, dialer, addresses, "command"),
+            settings=DEFAULTS,
+            timeout_ms=int(ASK_TIMEOUT_S * 1000),
+            name="command",
+        )
+        self._env.routing.start()
+
+    @property
+    def routing(self) -> Routing:
+        """Whom it asks, and what keeps them from an answer."""
+        return self._env.routing
+
+    async def close(self) -> None:
+        """Stop following the map."""
+        await self._env.routing.close()
+
+    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+        """Ask the coordinator. Raises: as ``client.calls.ask_coordinator``."""
+        from woodpecker.streaming.client.calls import ask_coordinator
+
+        return await ask_coordinator(self._env, request, what, changes=changes)
+
+    async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
+        """Ask whoever owns a pchannel. Raises: as ``client.calls.ask_owner``."""
+        from woodpecker.streaming.client.calls import ask_owner
+
+        return await ask_owner(self._env, pchannel, request, what)
+
+    async def channel(self, name: str) -> Channel:
+        """What is known of a channel. Raises: NotFound."""
+        from woodpecker.errors import NotFound
+        from woodpecker.streaming.requests import Locate
+
+        found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
+        for info in found.channels:
+            if info.name == name:
+                return info
+        raise NotFound(f"there is no channel {name!r}: see `woodpecker channel list`")
+
+
+async def way_to_service(session: Session) -> tuple[list[str], Access]:
+    """Where the service is, and how to be let in."""
+    from woodpecker.app.streaming import service_addresses
+
+    given = session.config.text("streaming.address")
+    if given is not None:
+        return service_addresses(given), session.access
+    async with session.connect(reads=True) as store:
+        return await way_from_store(store, session.access)
+
+
+async def way_from_store(store: Client, access: Access) -> tuple[list[str], Access]:
+    """By its records. Raises: Unavailable: nobody is on record. InvalidRequest: the store is a copy."""
+    from woodpecker.app.streaming import addresses_of, make_dialer
+    from woodpecker.streaming.store_proof import refuse_copy
+
+    addresses, access = await addresses_of(store), await access_from_store(store, access)
+    dialer = make_dialer(store.environment.runtime, access)
+    try:
+        await refuse_copy(dialer, store.environment.catalog.store, addresses)
+    finally:
+        await dialer.close()
+    return addresses, access
+
+
+async def access_from_store(store: Client, access: Access) -> Access:
+    """Whoever has the store has the service: its own secret lies there."""
+    from woodpecker.app.streaming import access_of
+
+    if access.secret or access.key:
+        return access
+    secrets = (await access_of(store).load()).secrets
+    return replace(access, secret=secrets[0].encode() if secrets else b"")

@@ -1,0 +1,1 @@
+"""Commands for developers: benchmarks, the simulator and a local cluster."""

@@ -1,0 +1,92 @@
+"""``woodpecker append``: bytes of a file or of stdin become entries."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.formats import Format
+from woodpecker.cli.common.output import counted, print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.sources import one_source
+from woodpecker.cli.log.logs import Name
+
+if TYPE_CHECKING:
+    from woodpecker.cli.log.appender import Appended
+    from woodpecker.client.log import Log
+
+
+Texts = Annotated[
+    list[str] | None,
+    typer.Option("--entry", "-e", metavar="TEXT", help="append this instead; repeatable"),
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the command of this file."""
+    app.command("append")(append)
+
+
+def append(
+    ctx: typer.Context,
+    name: Name,
+    file: Annotated[str | None, typer.Argument(metavar="[FILE]", help="default: stdin")] = None,
+    entry: Texts = None,
+    form: Annotated[
+        Format,
+        typer.Option(
+            "--format", help="lines: an entry per line; jsonl: as `read` prints it; raw: pieces"
+        ),
+    ] = Format.LINES,
+    entry_bytes: Annotated[
+        int,
+        typer.Option(min=1, max=64 << 20, metavar="N", help="size of an entry with --format raw"),
+    ] = 1 << 20,
+    producer: Annotated[
+        str | None,
+        typer.Option(
+            metavar="ID",
+            help="id of this input, to append it exactly once: the same command, run again, continues "
+            "where it stopped",
+        ),
+    ] = None,
+    if_idle: Annotated[
+        bool,
+        typer.Option(
+            "--if-idle", help="refuse if a program has the log open, instead of fencing it"
+        ),
+    ] = False,
+) -> None:
+    """Append FILE, stdin or --entry to a log and print the first and last seq. Fences any other writer."""
+    from woodpecker.cli.log.appender import Request, append_input
+
+    session: Session = ctx.obj
+    request = Request(
+        name=name,
+        source=one_source(file, entry, "--entry"),
+        form=form,
+        entry_bytes=entry_bytes,
+        producer=producer,
+        only_if_idle=if_idle,
+    )
+
+    async def work(log: Log) -> Appended:
+        return await append_input(log, request)
+
+    done = session.with_log(name, work, background=True, for_channels="produce")
+    if session.is_json:
+        print_json(done)
+    elif done.count:
+        print(
+            f"{counted(done.count, 'entry')} appended to {name}: seq {done.first_seq} .. {done.last_seq}"
+        )
+    else:
+        print(f"nothing to append to {name}; its next seq is {done.next_seq}")
+    if done.fenced and not session.is_json:
+        print(
+            f"{name} was open: the program that writes it, if it lives, is fenced", file=sys.stderr
+        )
+    if done.skipped_batches and not session.is_json:
+        print(f"{done.skipped_batches} batches were there already", file=sys.stderr)

@@ -1,0 +1,123 @@
+"""``woodpecker cursor list|show|commit|delete``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.log.logs import Name
+from woodpecker.core.service_logs import check_free
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.client.cursor import Cursor
+    from woodpecker.client.log import Log
+
+CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="name of the cursor")]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = Group(help="Durable positions of readers in a log.")
+    group.command("list")(list_cursors)
+    group.command("show")(show)
+    group.command("commit")(commit)
+    group.command("delete")(delete)
+    app.add_typer(group, name="cursor")
+
+
+def list_cursors(ctx: typer.Context, name: Name) -> None:
+    """List the cursors of a log, with their lag behind the tail."""
+    session: Session = ctx.obj
+
+    async def work(log: Log) -> None:
+        found = [_facts(cursor, await log.tail()) for cursor in await log.cursors()]
+        if session.is_json:
+            print_json(found)
+        else:
+            print_table(("cursor", "position", "lag"), [list(row.values()) for row in found])
+
+    session.with_log(name, work, reads=True)
+
+
+def show(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
+    """Show one cursor."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        log = await client.open_log(name)
+        _print(session, await _find(client, log, cursor), await log.tail())
+
+    session.with_client(work, reads=True)
+
+
+def commit(
+    ctx: typer.Context,
+    name: Name,
+    cursor: CursorName,
+    position: Annotated[
+        str, typer.Argument(metavar="POSITION", help="seq, earliest, latest, -n, time, 1h (ago)")
+    ],
+) -> None:
+    """Set a cursor: all entries below POSITION are done. Creates it if needed."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        from woodpecker.cli.log.positions import check_past, seq_of
+
+        log = await client.open_log(name)
+        check_past(position, "POSITION", client.environment.runtime.now_us())
+        position_seq = await seq_of(client, log, position, "POSITION")
+        await _check_free(client, name)
+        opened = await log.cursor(cursor, start=position_seq)
+        if opened.position != position_seq:
+            await opened.commit(position_seq)
+        _print(session, opened, await log.tail())
+
+    session.with_client(work)
+
+
+def delete(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
+    """Delete a cursor, so that it no longer holds back trimming."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        await _check_free(client, name)
+        await (await _find(client, await client.open_log(name), cursor)).delete()
+        if session.is_json:
+            print_json({"cursor": cursor, "deleted": True})
+        else:
+            print(f"cursor {cursor} of log {name} is deleted")
+
+    session.with_client(work)
+
+
+async def _check_free(client: Client, name: str) -> None:
+    """Raises: InvalidRequest: the cursors of the log are a service's subscriptions."""
+    check_free(await client.environment.catalog.read(name))
+
+
+async def _find(client: Client, log: Log, name: str) -> Cursor:
+    from woodpecker.client.cursor import find_cursor
+
+    return await find_cursor(client.environment, log.name, log.log_id, name)
+
+
+def _facts(cursor: Cursor, tail: int) -> dict[str, object]:
+    return {
+        "name": cursor.name,
+        "position": cursor.position,
+        "lag": max(0, tail - cursor.position),
+    }
+
+
+def _print(session: Session, cursor: Cursor, tail: int) -> None:
+    facts = _facts(cursor, tail)
+    if session.is_json:
+        print_json(facts)
+    else:
+        print_facts(facts)

@@ -1,0 +1,148 @@
+"""``woodpecker log trim|verify|gc|recover``: what keeps a log in order."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.log.logs import Name
+
+if TYPE_CHECKING:
+    from woodpecker.client.background import WorkReport
+    from woodpecker.client.client import Client
+    from woodpecker.client.log import Log
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    app.command("trim")(trim)
+    app.command("verify")(verify)
+    app.command("gc")(collect)
+    app.command("recover")(recover)
+
+
+def trim(
+    ctx: typer.Context,
+    name: Name,
+    before: Annotated[
+        str,
+        typer.Option(
+            metavar="SEQ",
+            help="first seq to keep; or latest, -n, time, 30d (ago), cursor:NAME",
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="show what would be dropped, and drop nothing")
+    ] = False,
+    hold: Annotated[bool, typer.Option("--hold", help="stop at the lowest cursor")] = False,
+) -> None:
+    """Drop old entries. Segments that hold nothing else are deleted at once."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        from woodpecker.cli.log.positions import seq_of
+        from woodpecker.client.retention import drop_trimmed
+
+        log = await client.open_log(name)
+        seq = await seq_of(client, log, before, "--before")
+        report = await log.trim(seq, dry_run=dry_run, hold=hold)
+        if not dry_run:
+            await drop_trimmed(client.environment, name, log_id=log.log_id)
+        if session.is_json:
+            print_json(report)
+            return
+        verb = "would begin" if dry_run else "begins"
+        print(f"log {name} {verb} at seq {report.trim_point}")
+        print(
+            f"{counted(report.entries, 'entry')}; whole segments: {report.segments}, {bytes_text(report.bytes)}"
+        )
+        if report.held_by:
+            print(f"held by cursor {report.held_by}")
+
+    session.with_client(work, reads=dry_run)
+
+
+def collect(
+    ctx: typer.Context,
+    name: Annotated[str | None, typer.Argument(metavar="[NAME]", help="default: all logs")] = None,
+) -> None:
+    """Do background work now: seal segments, apply retention, remove garbage."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> WorkReport:
+        if name is not None:
+            await client.open_log(name)
+        return await client.run_background(name)
+
+    report = session.with_client(work)
+    figures = {
+        "logs": report.logs,
+        "sealed": report.sealed,
+        "dropped": report.dropped,
+        "paged": report.paged,
+        "deleted": report.deleted,
+    }
+    if session.is_json:
+        print_json({**figures, "errors": {log: str(e) for log, e in report.errors.items()}})
+    else:
+        print_facts(figures)
+    for error in report.errors.values():
+        raise error
+
+
+def verify(
+    ctx: typer.Context,
+    name: Name,
+    repair: Annotated[
+        bool, typer.Option("--repair", help="repair what can be repaired without loss")
+    ] = False,
+    start: Annotated[int | None, typer.Option("--from", min=0, metavar="SEQ")] = None,
+    end: Annotated[int | None, typer.Option("--to", min=0, metavar="SEQ")] = None,
+) -> None:
+    """Read a whole log and check every byte."""
+    session: Session = ctx.obj
+
+    async def work(log: Log) -> None:
+        report = await log.verify(start, end, repair=repair)
+        if session.is_json:
+            print_json(report)
+            return
+        print(
+            f"log {name} is sound: seq {report.first_seq} .. {report.next_seq} (exclusive), "
+            f"{counted(report.blocks, 'block')} in {counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
+        )
+        print(f"digest {report.digest}")
+        for key in report.repaired:
+            print(f"repaired {key}")
+
+    session.with_log(name, work, reads=not repair)
+
+
+def recover(
+    ctx: typer.Context,
+    name: Name,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss",
+            help="close the segment although entries are lost; the log records the loss",
+        ),
+    ] = False,
+) -> None:
+    """Close the open segment of a writer that has died."""
+    session: Session = ctx.obj
+
+    async def work(log: Log) -> None:
+        report = await log.recover(accept_loss=accept_loss)
+        if session.is_json:
+            print_json(report)
+            return
+        how = "in good order" if report.loss is None else "with a loss"
+        print(f"log {name} is closed {how}; its next seq is {report.next_seq}")
+        if report.loss is not None:
+            print(f"lost, as accepted: seq {report.loss.from_seq} and later: {report.loss.reason}")
+
+    session.with_log(name, work)

@@ -1,0 +1,163 @@
+"""``woodpecker export|import``: a log as one portable file; ``backup|restore``: a whole store."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from woodpecker.cli.common.output import bytes_text, counted, print_json
+from woodpecker.cli.common.session import Session, run
+from woodpecker.cli.log.logs import Name
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.client.export import ExportReport
+
+T = TypeVar("T")
+
+File = Annotated[Path, typer.Argument(metavar="FILE")]
+Directory = Annotated[Path, typer.Argument(metavar="DIR")]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    app.command("export")(export)
+    app.command("import")(import_)
+    app.command("backup")(backup)
+    app.command("restore")(restore)
+
+
+def export(
+    ctx: typer.Context,
+    name: Name,
+    file: File,
+    force: Annotated[
+        bool, typer.Option("--force", help="replace FILE although it is no export of this log")
+    ] = False,
+) -> None:
+    """Write a log with its cursors into one file, and check every byte.
+
+    An older export of the same log is replaced when the new one is whole.
+    """
+    _check(file)
+    if not force:
+        _check_replaceable(file, name)
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> ExportReport:
+        from woodpecker.cli.log.opening import open_log
+
+        return await (await open_log(client, name, "channel describe")).export(str(file))
+
+    _print(session, _copying(session, work), f"log {name} is in {file}")
+
+
+def import_(ctx: typer.Context, name: Name, file: File) -> None:
+    """Create a log from an exported file, with the same seqs, entries and cursors."""
+    _check(file)
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> ExportReport:
+        return await client.import_log(name, str(file))
+
+    _print(session, session.with_client(work, creates=True), f"{file} is log {name}")
+
+
+def backup(ctx: typer.Context, directory: Directory) -> None:
+    """Write all logs and channels of a store into a new directory, while they are in use."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        from woodpecker.app.backup import back_up
+
+        await back_up(client, directory, reports.take)
+
+    reports = _Reports(session)
+    _copying(session, work)
+    reports.end(f"the store is in {directory}")
+
+
+def restore(ctx: typer.Context, directory: Directory) -> None:
+    """Create all logs and channels of a backup in a new store."""
+    session: Session = ctx.obj
+
+    async def work(client: Client) -> None:
+        from woodpecker.app.backup import restore as restore_all
+
+        await restore_all(client, directory, reports.take)
+
+    reports = _Reports(session)
+    session.with_client(work, creates=True)
+    reports.end(f"{directory} is restored")
+
+
+def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
+    """Run a copy with a client that can place holds, or with a read-only one if writing is not allowed."""
+    from woodpecker.errors import WoodpeckerError
+
+    async def main() -> T:
+        async with AsyncExitStack() as stack:
+            try:
+                client = await stack.enter_async_context(session.connect())
+            except WoodpeckerError:
+                client = await stack.enter_async_context(session.connect(reads=True))
+            return await work(client)
+
+    return run(main())
+
+
+class _Reports:
+    """Tells of each log when it is done; in JSON of all at the end."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._all: dict[str, ExportReport] = {}
+
+    def take(self, name: str, report: ExportReport) -> None:
+        self._all[name] = report
+        if not self._session.is_json:
+            print(f"log {name}: {counted(report.entries, 'entry')}, {bytes_text(report.bytes)}")
+
+    def end(self, done: str) -> None:
+        if self._session.is_json:
+            print_json(self._all)
+        else:
+            print(f"{done}: {counted(len(self._all), 'log')}")
+
+
+def _check(file: Path) -> None:
+    """An export is checked as a whole before it counts: a pipe cannot be taken back."""
+    from woodpecker.errors import InvalidRequest
+
+    if str(file) == "-":
+        raise InvalidRequest("name a file: an export cannot go through stdin or stdout")
+
+
+def _check_replaceable(file: Path, name: str) -> None:
+    """Raises: InvalidRequest: something else would be lost."""
+    from woodpecker.client.export import exported_log
+    from woodpecker.errors import AlreadyExists, InvalidRequest
+
+    try:
+        if not file.is_file() or not file.stat().st_size:
+            return
+        found = exported_log(file)
+    except OSError as error:
+        raise InvalidRequest(f"{file} cannot be read: {error.strerror or error}") from error
+    if found != name:
+        what = "is no export" if found is None else f"is the export of log {found}"
+        raise AlreadyExists(f"{file} {what}: name another file, or replace it with --force")
+
+
+def _print(session: Session, report: ExportReport, done: str) -> None:
+    if session.is_json:
+        print_json(report)
+        return
+    print(
+        f"{done}: seq {report.first_seq} .. {report.next_seq} (exclusive), {counted(report.entries, 'entry')}, "
+        f"{bytes_text(report.bytes)}, digest {report.digest}"
+    )

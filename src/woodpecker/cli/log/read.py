@@ -1,0 +1,68 @@
+"""``woodpecker read``: entries of a log to stdout."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.log.logs import Name
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the command of this file."""
+    app.command("read")(read)
+
+
+def read(
+    ctx: typer.Context,
+    name: Name,
+    start: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="X", help="seq, earliest, latest, -n, time, 1h (ago), cursor:NAME"
+        ),
+    ] = "earliest",
+    end: Annotated[
+        str | None, typer.Option("--to", metavar="Y", help="exclusive: seq, time, 1h (ago), tail")
+    ] = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="wait for new entries")] = False,
+    shape: Annotated[
+        Shape,
+        typer.Option(
+            "--format", help="lines, raw: payloads as they are; jsonl: with seq, headers, time"
+        ),
+    ] = Shape.LINES,
+    limit: Annotated[int | None, typer.Option(min=0, metavar="N", help="at most N entries")] = None,
+    template: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TEXT",
+            help="a line for each, instead of --format: '%o %t %v': seq, time, payload",
+        ),
+    ] = None,
+) -> None:
+    """Print entries of a log."""
+    from woodpecker.cli.log.entry_output import Request, copy_out
+
+    session: Session = ctx.obj
+    request = Request(
+        name=name,
+        start=start,
+        end=end,
+        follow=follow,
+        shape=shape,
+        limit=limit,
+        template=template,
+    )
+
+    async def work(client: Client) -> None:
+        await copy_out(client, request, sys.stdout.buffer)
+
+    session.with_client(work, reads=True)

@@ -1,0 +1,266 @@
+"""Opens, prepares, rolls and closes the segments of one writer, as ``core/segment_life.py`` decides.
+
+There is a task only while something is to be done: it carries out one effect after another. Blocks go on being sent
+meanwhile, unless ``is_stopped``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from woodpecker.client.in_flight import InFlight, register_at
+from woodpecker.core.register import Register
+from woodpecker.core.segment_life import (
+    Effect,
+    EndKnown,
+    Event,
+    Life,
+    NotNow,
+    Ready,
+    Told,
+    Unanswered,
+    Wanted,
+    step,
+)
+from woodpecker.errors import Closed, NotWritten, Unavailable, WoodpeckerError
+from woodpecker.observability import names
+from woodpecker.segments.base import Recovered
+
+if TYPE_CHECKING:
+    from woodpecker.client.group_committer import Pump
+
+RETRY_MS = 500  # between tries while a store is away
+AGE_LOOK_MS = 1_000  # at least, between looks at the age of a segment
+STRANDED_MS = 5_000  # what is in flight may take so long once the next segment is ready
+
+
+class Mover:
+    """See the module; ``is_stopped`` tells the pump to send nothing."""
+
+    def __init__(self, pump: Pump) -> None:
+        self.is_stopped = False
+        self._pump = pump
+        self._chain = pump.chain
+        self._chain.on_roll = self.look
+        self._life = Life()
+        self._task: asyncio.Task[None] | None = None
+        self._age_timer: asyncio.TimerHandle | None = None
+        self._trouble: WoodpeckerError | None = None  # why the last effect is to be tried again
+        self._stranded: Sequence[InFlight] | None = (
+            None  # while the end of their segment is looked for
+        )
+        self._found: Recovered | None = None
+
+    # --- what happens ---
+
+    def open(self) -> None:
+        """Something waits and no segment is open."""
+        self._tell(Wanted(self._pump.env.runtime.monotonic_ms()))
+
+    def look_ahead(self) -> None:
+        """After each block, unless the segment is young."""
+        if self._task is not None:
+            if self._chain.is_overgrown():
+                self._tell(Told.OVERGROWN)
+        elif self._chain.is_roll_due():
+            self._tell(Told.DUE)
+        elif self._chain.should_prepare():
+            self._tell(Told.NEARLY_FULL)
+
+    def look(self) -> None:
+        """Something may have changed though no block was sent."""
+        if self._chain.is_roll_due():
+            self._tell(Told.DUE)
+        self._pump.kick()
+
+    def end(self) -> None:
+        """The writer has ended."""
+        self._tell(Told.FAILED)
+
+    async def stop(self, *, at_once: bool) -> None:
+        """Nothing new begins; unless ``at_once``, what has begun to close a segment is waited for."""
+        self._tell(Told.LEAVING)
+        if self._age_timer is not None:
+            self._age_timer.cancel()
+        if self._task is not None:
+            if at_once or not self._life.is_choosing_end:
+                self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def _tell(self, event: Event) -> None:
+        effect = self._step(event)
+        if effect is not None:
+            assert self._task is None
+            self._task = self._pump.env.runtime.spawn(
+                self._run(effect), f"log {self._pump.name}: segment"
+            )
+
+    def _step(self, event: Event) -> Effect | None:
+        self._life, effect = step(self._life, event)
+        self.is_stopped = not self._life.can_send
+        return effect
+
+    # --- what is done ---
+
+    async def _run(self, effect: Effect | None) -> None:
+        pump = self._pump
+        try:
+            while effect is not None:
+                effect = self._step(await self._carry_out(effect))
+        except WoodpeckerError as error:
+            self._fail(error)
+        except asyncio.CancelledError:
+            if self._stranded is not None or not self._life.is_leaving:  # the loop is shut down
+                self._fail(Closed(f"log {pump.name!r}: this writer's task was cancelled"))
+            raise
+        except BaseException as error:
+            self._fail(pump.broken(error))
+            raise
+        finally:
+            self._task = None
+            if not self._life.is_leaving:
+                self._arm_age_timer()
+                pump.settle()
+                self.look()
+
+    def _fail(self, error: WoodpeckerError) -> None:
+        if self._stranded is not None:
+            self._pump.fail_stranded(self._stranded, error)
+        self._pump.end(error)
+
+    async def _carry_out(self, effect: Effect) -> Event:
+        match effect:
+            case Effect.OPEN:
+                return await self._open()
+            case Effect.PREPARE:
+                return await self._prepare()
+            case Effect.CONFIRM:
+                return await self._confirm()
+            case Effect.WAIT:
+                await self._pump.env.runtime.sleep_ms(RETRY_MS)
+                return Told.WAITED
+            case Effect.REFUSE:
+                self._pump.refuse_waiting(self._refusal())
+                return Told.REFUSED
+            case Effect.DRAIN:
+                return await self._drain()
+            case Effect.RECOVER:
+                return await self._recover()
+            case Effect.GIVE_UP:
+                assert self._trouble is not None
+                raise self._trouble
+            case Effect.ROLL | Effect.CLOSE:
+                await self._close(opens_next=effect is Effect.ROLL)
+                return Told.CLOSED
+
+    async def _open(self) -> Event:
+        try:
+            await self._chain.open_next()
+        except WoodpeckerError as error:
+            is_vain = isinstance(error, NotWritten) or not self._pump.queue.drafts
+            return self._not_now(error, is_vain=is_vain)
+        return Told.OPENED
+
+    async def _prepare(self) -> Event:
+        try:
+            await self._chain.prepare()
+        except WoodpeckerError as error:
+            return self._not_now(error)
+        return Ready(self._chain.is_roll_due())
+
+    async def _confirm(self) -> Event:
+        try:
+            await self._chain.confirm()
+        except WoodpeckerError as error:
+            return self._not_now(error)
+        return Told.CONFIRMED
+
+    def _not_now(self, error: WoodpeckerError, *, is_vain: bool = False) -> NotNow:
+        """To be tried again. Raises: ``error``, if that is of no use."""
+        if not error.retryable:
+            raise error
+        self._trouble = error
+        return NotNow(
+            now_ms=self._pump.env.runtime.monotonic_ms(),
+            timeout_ms=self._chain.options.append_timeout_ms,
+            is_due=self._chain.is_roll_due(),
+            is_stuck=self._chain.is_stuck,
+            is_vain=is_vain,
+        )
+
+    def _refusal(self) -> NotWritten:
+        """What to tell about entries that no store ever got."""
+        if self._chain.current is not None:
+            return NotWritten(
+                f"log {self._pump.name!r}: the open segment is full and the next one cannot be "
+                f"opened: {self._trouble}; try again later"
+            )
+        if isinstance(self._trouble, NotWritten):
+            return self._trouble
+        return NotWritten(f"log {self._pump.name!r}: {self._trouble}")
+
+    # --- the end of a segment ---
+
+    async def _drain(self) -> Event:
+        pump = self._pump
+        patience = STRANDED_MS / 1000 if self._chain.can_be_stranded else None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                await pump.drain()
+                return EndKnown(self._register().ended)
+        return Unanswered(pump.env.runtime.monotonic_ms())
+
+    async def _recover(self) -> Event:
+        """What was sent cannot be confirmed, but the next segment can be had: close as a stranger would.
+
+        Nothing of the old segment is acknowledged before that; what lies above its end is packed anew, with
+        its seqs.
+        """
+        if self._stranded is None:
+            self._stranded = self._pump.strand()
+            await self._chain.let_go()
+        try:
+            self._found = await self._chain.recover_open()
+        except Unavailable as error:
+            return self._not_now(error)
+        return EndKnown(self._register().ended)
+
+    async def _close(self, *, opens_next: bool) -> None:
+        pump, chain, found = self._pump, self._chain, self._found
+        segment_id = chain.segment_id
+        await chain.close_open(self._register(), opens_next=opens_next, found=found)
+        if self._stranded is None or found is None:
+            return
+        stranded, self._stranded, self._found = self._stranded, None, None
+        pump.settle_stranded(stranded, found.end, chain.timestamp_us)
+        pump.env.observer.event(
+            names.Event.SEGMENT_RECOVERED, log=pump.name, segment=segment_id, end_seq=chain.next_seq
+        )
+
+    def _register(self) -> Register:
+        """As it is at the end of the segment."""
+        settled = self._pump.sessions.settled()
+        if self._stranded is None or self._found is None:
+            return settled
+        return register_at(self._found.end, settled, self._stranded)
+
+    # --- age ---
+
+    def _arm_age_timer(self) -> None:
+        """An idle writer's segment is closed once it is old, so that it can be sealed."""
+        if self._age_timer is not None:
+            self._age_timer.cancel()
+            self._age_timer = None
+        if self._chain.current is not None and self._pump.error is None:
+            left_ms = max(self._chain.age_left_ms(), AGE_LOOK_MS)
+            self._age_timer = self._pump.loop.call_later(left_ms / 1000, self._aged)
+
+    def _aged(self) -> None:
+        self._age_timer = None
+        if self._chain.is_aged():
+            self._tell(Told.AGED)
+        if self._task is None:  # else its end arms the timer
+            self._arm_age_timer()

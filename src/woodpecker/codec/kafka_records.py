@@ -1,0 +1,267 @@
+"""Record batches of Kafka, magic 2: check one that came, set its offset, look inside, build one. Pure.
+
+A batch is stored and handed on as its producer made it. Base offset and leader epoch stand before what the CRC
+covers, so they are set without a new one. Nobody looks inside but who needs to: our own readers and look-ups by time.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from msgspec import Struct
+
+from woodpecker.codec.kafka_compression import CODECS, crc32c, decompress, exceeds
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.wire.errors import Error
+
+HEAD = struct.Struct(
+    ">qiibIhiqqqhii"
+)  # as BatchHead, after its offset: length, epoch, magic, CRC, ...
+_UNCOVERED = struct.Struct(">qiibI")  # what the CRC does not cover, and the CRC
+_COVERED = struct.Struct(">hiqqqhii")
+_PATCH = struct.Struct(">qii")  # base offset, length, leader epoch
+_CRC_FROM = 21
+_NEWEST_AT = 35
+_LENGTH_FROM = 12
+MAGIC = 2
+BATCH_MAX_BYTES = 16 << 20
+UNPACKED_MAX_BYTES = 64 << 20
+RECORD_MIN_BYTES = 7
+
+APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
+
+
+class BadBatch(Exception):
+    """A producer sent no record batch that can be taken; ``error`` is what it is told."""
+
+    def __init__(self, error: Error, message: str) -> None:
+        super().__init__(message)
+        self.error = error
+
+
+class BatchHead(Struct, frozen=True, kw_only=True):
+    """What the first 61 bytes say.
+
+    Attributes:
+        size: of the whole batch, in bytes.
+        newest_ms: of the records' create times; some producers leave it out, then that of the first one.
+        producer_id: -1: not idempotent.
+        sequence: of the first record.
+    """
+
+    base_offset: int
+    size: int
+    leader_epoch: int
+    attributes: int
+    count: int
+    base_ms: int
+    newest_ms: int
+    producer_id: int
+    producer_epoch: int
+    sequence: int
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """One record; ``offset_delta``: to the base offset of its batch."""
+
+    offset_delta: int
+    time_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: tuple[tuple[bytes, bytes | None], ...] = ()
+
+
+# ----------------------------------------------------------------------------------------- check
+
+
+def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
+    """What a producer sent for one partition must be one whole batch. Raises: BadBatch."""
+    if len(data) > max_bytes:
+        raise BadBatch(
+            Error.MESSAGE_TOO_LARGE, f"a batch of {len(data)} bytes, {max_bytes} are taken at most"
+        )
+    head = read_head(data)
+    if head.size != len(data):
+        raise BadBatch(Error.INVALID_RECORD, "more or less than one record batch for a partition")
+    if head.attributes & CONTROL:
+        raise BadBatch(Error.INVALID_RECORD, "a control batch from a producer")
+    if head.attributes & TRANSACTIONAL:
+        raise BadBatch(Error.INVALID_RECORD, "transactions of Kafka are not supported")
+    if head.attributes & 7 >= len(CODECS):
+        raise BadBatch(Error.UNSUPPORTED_COMPRESSION_TYPE, f"codec {head.attributes & 7}")
+    if head.producer_id >= 0 and (head.sequence < 0 or head.producer_epoch < 0):
+        raise BadBatch(Error.INVALID_RECORD, "a producer id without sequence or epoch")
+    if crc32c(data[_CRC_FROM:]) != struct.unpack_from(">I", data, 17)[0]:
+        raise BadBatch(Error.CORRUPT_MESSAGE, "the checksum of a record batch is wrong")
+    if exceeds(head.attributes & 7, data[HEAD.size :], UNPACKED_MAX_BYTES):
+        text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
+        raise BadBatch(Error.MESSAGE_TOO_LARGE, f"{text}: lower the producer's batch.size")
+    return head
+
+
+def read_head(data: memoryview | bytes) -> BatchHead:
+    """Of the batch that begins here; what follows it does not matter. Raises: BadBatch."""
+    if len(data) < HEAD.size:
+        raise BadBatch(Error.INVALID_RECORD, f"{len(data)} bytes are no record batch")
+    base, length, epoch, magic, _, attributes, last, first_ms, newest_ms, *producer, count = (
+        HEAD.unpack_from(data)
+    )
+    if magic != MAGIC:
+        text = f"records of format {magic}: send format {MAGIC}, as clients since 2017 do"
+        raise BadBatch(Error.UNSUPPORTED_FOR_MESSAGE_FORMAT, text)
+    size = _LENGTH_FROM + length
+    if count < 1 or last != count - 1 or size < HEAD.size:
+        raise BadBatch(Error.INVALID_RECORD, f"a batch of {count} records whose last is {last}")
+    return BatchHead(
+        base_offset=base,
+        size=size,
+        leader_epoch=epoch,
+        attributes=attributes,
+        count=count,
+        base_ms=first_ms,
+        newest_ms=newest_ms if attributes & APPEND_TIME else max(first_ms, newest_ms),
+        producer_id=producer[0],
+        producer_epoch=producer[1],
+        sequence=producer[2],
+    )
+
+
+def head_with(base_offset: int, leader_epoch: int, data: bytes | memoryview) -> bytes:
+    """The first 16 bytes of a batch as consumers get it; the rest follows unchanged from byte 16."""
+    _, length, _ = _PATCH.unpack_from(data)
+    return _PATCH.pack(base_offset, length, leader_epoch)
+
+
+def with_append_time(data: bytes, time_ms: int) -> bytes:
+    """The batch with this time for all of its records. As in Kafka, only its head changes."""
+    batch = bytearray(data)
+    batch[_CRC_FROM + 1] |= APPEND_TIME
+    struct.pack_into(">q", batch, _NEWEST_AT, time_ms)
+    struct.pack_into(">I", batch, _CRC_FROM - 4, crc32c(memoryview(batch)[_CRC_FROM:]))
+    return bytes(batch)
+
+
+# ---------------------------------------------------------------------------------------- unpack
+
+
+def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> list[Record]:
+    """The records of one batch.
+
+    Raises: Corrupt: damaged, more than ``max_bytes`` when unpacked, or its codec is not installed.
+    """
+    try:
+        head = read_head(batch)
+    except BadBatch as error:
+        raise Corrupt(str(error)) from error
+    packed = bytes(memoryview(batch)[HEAD.size : head.size])
+    plain = decompress(head.attributes & 7, packed, max_bytes)
+    if head.count * RECORD_MIN_BYTES > len(plain):
+        raise Corrupt(f"{head.count} records in a batch of {len(plain)} bytes")
+    records, at = [], 0
+    try:
+        for _ in range(head.count):
+            record, at = _read_record(plain, at, head.base_ms)
+            records.append(record)
+    except IndexError:
+        raise Corrupt("a record that ends behind its batch") from None
+    if head.attributes & APPEND_TIME:
+        return [replace(record, time_ms=head.newest_ms) for record in records]
+    return records
+
+
+def _read_record(data: bytes, at: int, base_ms: int) -> tuple[Record, int]:
+    size, at = _varint(data, at)
+    end = at + size
+    if size < 0 or end > len(data):
+        raise IndexError
+    delta_ms, at = _varint(data, at + 1)
+    delta, at = _varint(data, at)
+    key, at = _field(data, at)
+    value, at = _field(data, at)
+    count, at = _varint(data, at)
+    headers = _read_headers(data, at, count) if count > 0 else ()
+    return Record(delta, base_ms + delta_ms, key, value, headers), end
+
+
+def _read_headers(data: bytes, at: int, count: int) -> tuple[tuple[bytes, bytes | None], ...]:
+    headers = []
+    for _ in range(count):
+        name, at = _field(data, at)
+        value, at = _field(data, at)
+        headers.append((name or b"", value))
+    return tuple(headers)
+
+
+def _field(data: bytes, at: int) -> tuple[bytes | None, int]:
+    size, at = _varint(data, at)
+    if size < 0:
+        return None, at
+    end = at + size
+    if end > len(data):
+        raise IndexError
+    return data[at:end], end
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    """A zigzag number and what follows it. Raises: IndexError: the data ends, or it does not."""
+    byte = data[at]
+    if byte < 0x80:
+        return (byte >> 1) ^ -(byte & 1), at + 1
+    value, shift = byte & 0x7F, 7
+    while byte >= 0x80:
+        if shift > 63:
+            raise IndexError
+        at += 1
+        byte = data[at]
+        value |= (byte & 0x7F) << shift
+        shift += 7
+    return (value >> 1) ^ -(value & 1), at + 1
+
+
+# ------------------------------------------------------------------------------------------ pack
+
+
+def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1) -> bytes:
+    """An uncompressed batch of these records, whose offsets follow one another."""
+    first_ms = records[0].time_ms
+    newest_ms = max(record.time_ms for record in records)
+    covered = bytearray(
+        _COVERED.pack(0, len(records) - 1, first_ms, newest_ms, -1, -1, -1, len(records))
+    )
+    for record in records:
+        _write_record(covered, record, first_ms)
+    length = _CRC_FROM - _LENGTH_FROM + len(covered)
+    return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
+
+
+def _write_record(out: bytearray, record: Record, first_ms: int) -> None:
+    body = bytearray(b"\0")
+    _put_varint(body, record.time_ms - first_ms)
+    _put_varint(body, record.offset_delta)
+    _put_field(body, record.key)
+    _put_field(body, record.value)
+    _put_varint(body, len(record.headers))
+    for name, value in record.headers:
+        _put_field(body, name)
+        _put_field(body, value)
+    _put_varint(out, len(body))
+    out += body
+
+
+def _put_field(out: bytearray, data: bytes | None) -> None:
+    if data is None:
+        out.append(1)  # -1
+    else:
+        _put_varint(out, len(data))
+        out += data
+
+
+def _put_varint(out: bytearray, value: int) -> None:
+    rest = (value << 1) ^ (value >> 63)
+    while rest > 0x7F:
+        out.append(rest & 0x7F | 0x80)
+        rest >>= 7
+    out.append(rest)

@@ -1,0 +1,1 @@
+"""What Woodpecker needs from the machine: files, file systems, permissions and programs."""

@@ -1,0 +1,348 @@
+"""Committed offsets, and what administrators ask of groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from woodpecker.core.backoff import delay_ms
+from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_error
+from woodpecker.kafka.api.login import check_group, note
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.connection import Later
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.coordinator import RunningGroup
+from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
+from woodpecker.kafka.groups.values import Beat, Group, Member, may_commit
+from woodpecker.kafka.ports import Reason, Refused, Topic
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import (
+    CommittedPartition,
+    CommittedTopic,
+    DeletedGroup,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    DescribedGroup,
+    DescribedMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    FetchedOffset,
+    FetchedOffsets,
+    ListedGroup,
+    ListGroupsRequest,
+    ListGroupsResponse,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetDeleteTopic,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    PartitionError,
+    TopicErrors,
+)
+from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.core.groups import Committed
+
+METADATA_MAX_BYTES = 4096
+PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for an answer
+PASSING = (Reason.NOT_LEADER, Reason.LATER, Reason.UNKNOWN)
+
+
+def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:
+    return {(topic.name, one.index): one.vcid for topic in topics for one in topic.partitions}
+
+
+# --------------------------------------------------------------------------------------- commits
+
+
+async def commit(tools: Tools, request: OffsetCommitRequest) -> OffsetCommitResponse:
+    """Durable when it is answered."""
+    asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
+    errors: dict[tuple[str, int], Error] = {}
+    offsets: dict[int, Committed] = {}
+    try:
+        known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
+        denied = {topic.name: topic_error(tools, topic.name) for topic in request.topics}
+        for name, one in asked:
+            key = (name, one.partition_index)
+            errors[key] = denied[name] or _commit_error(key, one, known)
+            if not errors[key]:
+                offsets[known[key]] = _committed(one)
+        error = await _write(tools, request, offsets)
+    except Refused as refused:
+        error = group_error_of(refused)
+    return OffsetCommitResponse(topics=_errors(request.topics, errors, error))
+
+
+def _commit_error(
+    key: tuple[str, int], one: CommittedPartition, known: Mapping[tuple[str, int], int]
+) -> Error:
+    if key not in known:
+        return Error.UNKNOWN_TOPIC_OR_PARTITION
+    if len((one.committed_metadata or "").encode()) > METADATA_MAX_BYTES:
+        return Error.OFFSET_METADATA_TOO_LARGE
+    return Error.NONE
+
+
+def _committed(one: CommittedPartition) -> Committed:
+    return Committed(
+        offset=one.committed_offset,
+        leader_epoch=one.committed_leader_epoch,
+        metadata=one.committed_metadata or "",
+    )
+
+
+async def _write(
+    tools: Tools, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
+) -> Error:
+    """Raises: Refused."""
+    if not request.group_id:
+        return Error.INVALID_GROUP_ID
+    check_group(tools, request.group_id)
+    running = tools.coordinator.find(request.group_id)
+    member, instance = request.member_id, request.group_instance_id or ""
+    generation = request.generation_id_or_member_epoch
+    if generation >= 0:  # a commit is a sign of life
+        await running.ask(
+            lambda call: Beat(call=call, member=member, instance=instance, generation=generation)
+        )
+    # Nothing may be awaited between this look and the write: else the next generation could come between.
+    error = may_commit(running.group, member, instance, generation)
+    if error:
+        await running.log.prove()
+    elif offsets:
+        await running.log.commit(request.group_id, offsets)
+    return error
+
+
+def _errors(
+    topics: Sequence[CommittedTopic | OffsetDeleteTopic],
+    errors: Mapping[tuple[str, int], Error],
+    error: Error,
+) -> list[TopicErrors]:
+    """Of each partition its own, or that of all."""
+    return [
+        TopicErrors(
+            name=topic.name,
+            partitions=[
+                PartitionError(
+                    partition_index=one.partition_index,
+                    error_code=error or errors.get((topic.name, one.partition_index), error),
+                )
+                for one in topic.partitions
+            ],
+        )
+        for topic in topics
+    ]
+
+
+async def fetch(tools: Tools, request: OffsetFetchRequest) -> Later:
+    """What was committed; without topics: all of it. Nothing committed is offset -1 and no error.
+
+    Any member answers, and goes on asking while a home moves or the store is away: after an error librdkafka would
+    stay in the group, never ask again and read nothing. Heartbeats behind this request count meanwhile.
+    """
+    task = tools.runtime.spawn(_fetch(tools, request), "kafka committed offsets")
+    return Later(iter([task]), task.result)
+
+
+async def _fetch(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:
+    until_ms, attempt = tools.runtime.monotonic_ms() + PATIENCE_MS, 0
+    while True:
+        try:
+            return await _look_up(tools, request)
+        except Refused as refused:
+            if refused.reason not in PASSING or tools.runtime.monotonic_ms() >= until_ms:
+                return _unknown(request, group_error_of(refused))
+        attempt += 1
+        await tools.runtime.sleep_ms(delay_ms(attempt, tools.runtime.random()))
+
+
+def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
+    failed = {topic.name: dict.fromkeys(topic.partition_indexes) for topic in request.topics or ()}
+    return OffsetFetchResponse(
+        topics=_fetched(failed, dict.fromkeys(failed, error)), error_code=error
+    )
+
+
+async def _look_up(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:
+    """Raises: Refused."""
+    check_group(tools, request.group_id)
+    asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
+    if request.topics is None:
+        topics = await tools.topics.list()
+    else:
+        topics = await tools.topics.find(list(asked))
+    offsets = await tools.groups.committed(request.group_id)
+    vcids = _vcids([topic for topic in topics if is_readable(tools, topic.name)])
+    # A topic that is hidden from the client is answered like one that does not exist: without an offset.
+    errors = {topic.name: topic_error(tools, topic.name) for topic in topics if topic.name in asked}
+    if request.topics is None:
+        for (name, index), vcid in vcids.items():
+            if vcid in offsets:
+                asked.setdefault(name, []).append(index)
+    found = {
+        name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
+        for name, indexes in asked.items()
+    }
+    return OffsetFetchResponse(topics=_fetched(found, errors))
+
+
+def _fetched(
+    found: Mapping[str, Mapping[int, Committed | None]], errors: Mapping[str, Error]
+) -> list[FetchedOffsets]:
+    nothing = Committed(offset=-1)
+    return [
+        FetchedOffsets(
+            name=name,
+            partitions=[
+                FetchedOffset(
+                    partition_index=index,
+                    committed_offset=(one or nothing).offset,
+                    committed_leader_epoch=(one or nothing).leader_epoch,
+                    metadata=(one or nothing).metadata,
+                    error_code=errors.get(name, Error.NONE),
+                )
+                for index, one in offsets.items()
+            ],
+        )
+        for name, offsets in found.items()
+    ]
+
+
+# -------------------------------------------------------------------------------- administration
+
+
+async def list_groups(tools: Tools, _: ListGroupsRequest) -> ListGroupsResponse:
+    """Those at home here; clients ask every broker."""
+    groups, caller = [], tools.session.caller or Caller()
+    access = GroupAccess(tools)
+    try:
+        await access.load()
+    except Refused as refused:
+        return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
+    for name, running, home in tools.coordinator.all():
+        known = home.groups.get(name)
+        kind = "" if running is None else running.group.protocol_type
+        if not kind and known is not None and known.generation is not None:
+            kind = known.generation.protocol_type
+        is_there = known is not None or (running is not None and running.group.members)
+        members = Group() if running is None else running.group
+        is_shown = is_there and not access.is_hidden(members, known)
+        if is_shown and tools.guard.group_refusal(name, caller) is None:
+            groups.append(ListedGroup(group_id=name, protocol_type=kind))
+    return ListGroupsResponse(groups=groups)
+
+
+async def describe_groups(tools: Tools, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
+    """One that is not there is dead, as Kafka says, and so is one that is hidden from the client."""
+    groups, access = [], GroupAccess(tools)
+    for name in request.groups:
+        try:
+            check_group(tools, name)
+            await access.load()
+            running = tools.coordinator.find(name)
+            await running.log.prove()
+            groups.append(_described(name, running, access))
+        except Refused as refused:
+            groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
+    return DescribeGroupsResponse(groups=groups)
+
+
+def _described(name: str, running: RunningGroup, access: GroupAccess) -> DescribedGroup:
+    group, stored = running.group, running.log.groups.get(name)
+    if (not group.members and stored is None) or access.is_hidden(group, stored):
+        return DescribedGroup(group_id=name, group_state="Dead")
+    return DescribedGroup(
+        group_id=name,
+        group_state=group.phase,
+        protocol_type=group.protocol_type,
+        protocol_data=group.protocol,
+        members=_members(group, access.shown_members(group, stored)),
+    )
+
+
+def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
+    return [
+        DescribedMember(
+            member_id=one.id,
+            group_instance_id=one.instance or None,
+            client_id=one.client,
+            client_host=f"/{one.host}",
+            member_metadata=dict(one.protocols).get(group.protocol, b""),
+            member_assignment=one.assignment or b"",
+        )
+        for one in members
+    ]
+
+
+async def delete_groups(tools: Tools, request: DeleteGroupsRequest) -> DeleteGroupsResponse:
+    """Only groups without members."""
+    results, access = [], GroupAccess(tools)
+    for name in request.groups_names:
+        try:
+            error = await _delete(tools, name, access)
+        except Refused as refused:
+            error = group_error_of(refused)
+        results.append(DeletedGroup(group_id=name, error_code=error))
+    return DeleteGroupsResponse(results=results)
+
+
+async def _delete(tools: Tools, name: str, access: GroupAccess) -> Error:
+    running = await _proven(tools, name, access)
+    stored = running.log.groups.get(name)
+    if not access.reads_all(running.group, stored):
+        note(tools, "delete group", name, refused="it reads topics that this user may not read")
+        is_hidden = access.is_hidden(running.group, stored)
+        return Error.GROUP_ID_NOT_FOUND if is_hidden else Error.GROUP_AUTHORIZATION_FAILED
+    if running.group.members:
+        return Error.NON_EMPTY_GROUP
+    if stored is None:
+        return Error.GROUP_ID_NOT_FOUND
+    await running.log.forget(name)
+    tools.coordinator.forget(name)
+    note(tools, "delete group", name)
+    return Error.NONE
+
+
+async def _proven(tools: Tools, name: str, access: GroupAccess) -> RunningGroup:
+    """The group as it surely is now. Await nothing between looking at it and changing it. Raises: Refused."""
+    check_group(tools, name)
+    await access.load()
+    await tools.coordinator.find(name).log.prove()
+    return tools.coordinator.find(name)
+
+
+async def delete_offsets(tools: Tools, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
+    """Committed offsets of some partitions, in topics to which no member of the group subscribes."""
+    name, access = request.group_id, GroupAccess(tools)
+    try:
+        known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
+        running = await _proven(tools, name, access)
+        group, stored = running.group, running.log.groups.get(name)
+        if (stored is None and not group.members) or access.is_hidden(group, stored):
+            return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
+        if group.members and group.protocol_type != CONSUMER:
+            return OffsetDeleteResponse(error_code=Error.NON_EMPTY_GROUP)
+        errors = _deletion_errors(tools, request, group, known)
+        allowed = [key for key, error in errors.items() if not error]
+        await running.log.forget(name, [known[key] for key in allowed])
+    except Refused as refused:
+        return OffsetDeleteResponse(error_code=group_error_of(refused))
+    for topic in sorted({topic for topic, _ in allowed}):
+        note(tools, f"delete offsets in {topic} of group", name)
+    return OffsetDeleteResponse(topics=_errors(request.topics, errors, Error.NONE))
+
+
+def _deletion_errors(
+    tools: Tools, request: OffsetDeleteRequest, group: Group, known: Mapping[tuple[str, int], int]
+) -> dict[tuple[str, int], Error]:
+    errors = {}
+    for topic in request.topics:
+        error = topic_error(tools, topic.name)
+        if not error and is_subscribed(group, topic.name):
+            error = Error.GROUP_SUBSCRIBED_TO_TOPIC
+        for one in topic.partitions:
+            key = topic.name, one.partition_index
+            errors[key] = error if key in known else Error.UNKNOWN_TOPIC_OR_PARTITION
+    return errors

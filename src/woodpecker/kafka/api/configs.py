@@ -1,0 +1,161 @@
+"""Settings of topics and brokers, as Kafka's tools ask for them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.api.topics import DEFAULT_PARTITIONS, warn_of_caveats
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.ports import Reason, Refused, Topic
+from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
+from woodpecker.kafka.wire.topics_api import (
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    AlteredResourceResponse,
+    AskedResource,
+    ChangeConfigsRequest,
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    ResourceResponse,
+    SettingChange,
+    SettingResponse,
+    SettingSynonym,
+)
+
+TOPIC, BROKER = 2, 4
+OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
+SET, DELETE = 0, 1  # operations
+
+# What tools and Kafka Connect look at. These cannot be changed, and say what is so.
+OF_BROKERS = {
+    "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
+    "log.cleanup.policy": SETTINGS["cleanup.policy"],
+    "log.retention.ms": SETTINGS["retention.ms"],
+    "message.max.bytes": SETTINGS["max.message.bytes"],
+    "num.partitions": Setting(Effect.APPLIED, Type.INT, str(DEFAULT_PARTITIONS)),
+}
+
+
+async def describe_configs(
+    tools: Tools, request: DescribeConfigsRequest
+) -> DescribeConfigsResponse:
+    """Of topics and brokers."""
+    results = []
+    for asked in request.resources:
+        answer = ResourceResponse(
+            resource_type=asked.resource_type, resource_name=asked.resource_name
+        )
+        try:
+            answer.configs = await _settings(tools, asked, synonyms=request.include_synonyms)
+        except Refused as error:
+            answer.error_code, answer.error_message = error_of(error), error.message
+        results.append(answer)
+    return DescribeConfigsResponse(results=results)
+
+
+async def _settings(tools: Tools, asked: AskedResource, *, synonyms: bool) -> list[SettingResponse]:
+    if asked.resource_type == TOPIC:
+        topic = await _topic(tools, asked.resource_name)
+        shown = _shown(SETTINGS, topic.settings, OF_TOPIC)
+        reasons = caveats(topic.settings, topic.active)
+        for one in shown:
+            if one.name in reasons:
+                one.documentation = f"Not enforced: {reasons[one.name]}."
+    elif asked.resource_type == BROKER:
+        given = {"auto.create.topics.enable": str(tools.auto_create).lower()}
+        shown = _shown(OF_BROKERS, given, OF_BROKER)
+        for one in shown:
+            one.read_only = True
+    else:
+        raise Refused(Reason.INVALID, f"resources of type {asked.resource_type} have no settings")
+    keys = asked.configuration_keys
+    chosen = [one for one in shown if keys is None or one.name in keys]
+    for one in chosen if synonyms else ():
+        one.synonyms = [SettingSynonym(name=one.name, value=one.value, source=one.config_source)]
+    return chosen
+
+
+async def _topic(tools: Tools, name: str) -> Topic:
+    found = await tools.topics.find([name])
+    if not found:
+        raise Refused(Reason.GONE, f"there is no topic {name}")
+    return found[0]
+
+
+def _shown(
+    known: Mapping[str, Setting], given: Mapping[str, str], source: int
+) -> list[SettingResponse]:
+    """All that are given or have a default, by name."""
+    values = {name: one.default for name, one in known.items() if one.default is not None}
+    return [
+        SettingResponse(
+            name=name,
+            value=value,
+            config_source=source if name in given else DEFAULT,
+            config_type=known[name].type if name in known else Type.STRING,
+        )
+        for name, value in sorted({**values, **given}.items())
+    ]
+
+
+async def change_configs(tools: Tools, request: ChangeConfigsRequest) -> AlterConfigsResponse:
+    """Change single settings; the others stay."""
+    responses = []
+    for resource in request.resources:
+        answer = AlteredResourceResponse(
+            resource_type=resource.resource_type, resource_name=resource.resource_name
+        )
+        try:
+            changes = {one.name: _changed(one) for one in resource.configs}
+            await _configure(tools, answer, changes, validate_only=request.validate_only)
+        except Refused as error:
+            answer.error_code, answer.error_message = error_of(error), error.message
+        responses.append(answer)
+    return AlterConfigsResponse(responses=responses)
+
+
+def _changed(change: SettingChange) -> str | None:
+    if change.config_operation not in (SET, DELETE):
+        text = f"{change.name}: values can be set and deleted, not added to lists"
+        raise Refused(Reason.BAD_CONFIG, text)
+    return change.value if change.config_operation == SET else None
+
+
+async def alter_configs(tools: Tools, request: AlterConfigsRequest) -> AlterConfigsResponse:
+    """Change all settings; what is not named goes back to its default."""
+    responses = []
+    for resource in request.resources:
+        answer = AlteredResourceResponse(
+            resource_type=resource.resource_type, resource_name=resource.resource_name
+        )
+        try:
+            changes: dict[str, str | None] = {}
+            if resource.resource_type == TOPIC:
+                topic = await _topic(tools, resource.resource_name)
+                changes = dict.fromkeys(topic.settings)
+            changes |= {one.name: one.value for one in resource.configs}
+            await _configure(tools, answer, changes, validate_only=request.validate_only)
+        except Refused as error:
+            answer.error_code, answer.error_message = error_of(error), error.message
+        responses.append(answer)
+    return AlterConfigsResponse(responses=responses)
+
+
+async def _configure(
+    tools: Tools,
+    answer: AlteredResourceResponse,
+    changes: Mapping[str, str | None],
+    *,
+    validate_only: bool,
+) -> None:
+    if answer.resource_type != TOPIC:
+        text = "only settings of topics can be changed; those of the service are given to `up`"
+        raise Refused(Reason.INVALID, text)
+    name = answer.resource_name
+    # A topic that is not found is refused by ``configure``, which also tells the audit trail.
+    for topic in [await _topic(tools, name)] if validate_only else await tools.topics.find([name]):
+        check(changes, topic.settings)
+    if not validate_only:
+        warn_of_caveats(await tools.topics.configure(name, changes), changes)

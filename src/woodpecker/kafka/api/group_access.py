@@ -1,0 +1,109 @@
+"""What a client may see and change of a consumer group, by the topics that it may read.
+
+A group's topics are those in which it has offsets and those to which its members subscribe. To a user who may read
+none of them the group does not exist. These checks come on top of that of the group's name (``login.check_group``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
+from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
+from woodpecker.kafka.groups.values import Group, Member
+from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.groups import Group as StoredGroup
+
+
+def is_readable(tools: Tools, topic: str) -> bool:
+    """Whether the client may read the topic."""
+    return refusal(tools, Right.READ, topic) is None
+
+
+def topic_error(tools: Tools, topic: str) -> Error:
+    """The error for a client that asks for offsets in a topic which it may not read; the refusal is audited."""
+    try:
+        check(tools, Right.READ, topic)
+    except Refused as refused:
+        return error_of(refused)
+    return Error.NONE
+
+
+class GroupAccess:
+    """The decisions of one request. Call ``load`` first; nothing else waits."""
+
+    def __init__(self, tools: Tools) -> None:
+        self._tools = tools
+        # Only the grant "*" fits the name "*". Members and clients of an open service pass too.
+        self._is_unlimited = is_readable(tools, "*")
+        self._names: dict[int, str] | None = None
+
+    async def load(self) -> None:
+        """Find out which topic each vcid belongs to, since offsets are stored by vcid. Raises: Refused."""
+        if self._names is None and not self._is_unlimited:
+            topics = self._tools.topics
+            found = await (topics.unfiltered if isinstance(topics, SeenTopics) else topics).list()
+            self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
+
+    def is_hidden(self, group: Group, stored: StoredGroup | None) -> bool:
+        """Whether the group has topics and the client may read none of them."""
+        if self._is_unlimited:
+            return False
+        topics = {*_subscribed(group), *self._committed(stored)}
+        return bool(topics) and not any(is_readable(self._tools, topic) for topic in topics)
+
+    def reads_all(self, group: Group, stored: StoredGroup | None) -> bool:
+        """Whether the client may read every topic of the group."""
+        return self._is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
+
+    def shown_members(self, group: Group, stored: StoredGroup | None) -> list[Member]:
+        """The members whose topics the client may all read, because their metadata names those topics."""
+        if self.reads_all(group, stored):
+            return list(group.members.values())
+        return [
+            member
+            for member in group.members.values()
+            if group.protocol_type == CONSUMER
+            and (topics := topics_of(member)) is not None
+            and self._reads(topics)
+        ]
+
+    def _reads(self, topics: set[str] | frozenset[str]) -> bool:
+        return all(is_readable(self._tools, topic) for topic in topics)
+
+    def _committed(self, stored: StoredGroup | None) -> set[str]:
+        """Offsets in topics that were deleted protect nothing."""
+        assert self._names is not None, "load first"
+        offsets = () if stored is None else stored.offsets
+        return {self._names[vcid] for vcid, _ in offsets if vcid in self._names}
+
+
+async def check_newcomer(tools: Tools, name: str, member_id: str) -> None:
+    """Keep a client from joining a running group that is hidden from it, and from removing its members.
+
+    As the group's leader it would learn the topics of the others and could leave them without partitions.
+    Raises: Refused: DENIED, NOT_LEADER, LATER.
+    """
+    group = tools.coordinator.find(name).group
+    if not group.members or member_id in group.members or is_readable(tools, "*"):
+        return
+    # The usual case is decided by the first member, without listing topics.
+    if any(is_readable(tools, topic) for topic in _subscribed(group)):
+        return
+    access = GroupAccess(tools)
+    await access.load()
+    running = tools.coordinator.find(name)
+    if access.is_hidden(running.group, running.log.groups.get(name)):
+        text = "its members read only topics that this user may not read: choose another group.id"
+        note(tools, "use group", name, refused=text)
+        raise Refused(Reason.DENIED, text)
+
+
+def _subscribed(group: Group) -> Iterator[str]:
+    if group.protocol_type == CONSUMER:
+        for member in group.members.values():
+            yield from topics_of(member) or ()

@@ -1,0 +1,173 @@
+"""Logins of Kafka's clients (SASL), and what each may do.
+
+Users, keys and rights are those of the service. SCRAM proves a key without showing it; PLAIN shows it, so only
+over TLS. Where a right is missing, a client hears Kafka's own errors; of what it may not see, that it is not there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from woodpecker.core.scram import HASHES
+from woodpecker.kafka.connection import Last
+from woodpecker.kafka.ports import Partition, Reason, Refused, Topic, Topics
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.session_api import (
+    SaslAuthenticateRequest,
+    SaslAuthenticateResponse,
+    SaslHandshakeRequest,
+    SaslHandshakeResponse,
+)
+from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.access import Right
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.context import Tools
+
+PLAIN = "PLAIN"
+
+
+# ----------------------------------------------------------------------------------------- login
+
+
+async def begin(tools: Tools, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+    """Which ways there are."""
+    session = tools.session
+    offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
+    session.mechanism = request.mechanism if request.mechanism in offered else ""
+    session.scram = None
+    session.is_bare = bool(session.mechanism) and session.version == 0
+    error = Error.NONE if session.mechanism else Error.UNSUPPORTED_SASL_MECHANISM
+    return SaslHandshakeResponse(error_code=error, mechanisms=offered)
+
+
+async def authenticate(
+    tools: Tools, request: SaslAuthenticateRequest
+) -> SaslAuthenticateResponse | Last:
+    """A client's next message; a wrong one ends the connection."""
+    if not tools.session.mechanism:
+        text = "a login begins with its mechanism"
+        return Last(
+            SaslAuthenticateResponse(error_code=Error.ILLEGAL_SASL_STATE, error_message=text)
+        )
+    try:
+        text = _answer(tools, bytes(request.auth_bytes).decode())
+    except (refusals.Refused, UnicodeDecodeError) as error:
+        note(tools, "log in to Kafka's port", "", refused=str(error))
+        code = Error.SASL_AUTHENTICATION_FAILED
+        return Last(SaslAuthenticateResponse(error_code=code, error_message=str(error)))
+    if tools.session.scram is None:  # the login is complete
+        tools.session.is_bare = False
+    return SaslAuthenticateResponse(auth_bytes=text.encode())
+
+
+def by_certificate(tools: Tools) -> bool:
+    """Log the client in as the user whom its certificate names. Returns: whether there is such a user."""
+    with suppress(refusals.Refused):
+        tools.session.caller = tools.guard.admit("", "", names=tools.session.certified)
+    return tools.session.caller is not None
+
+
+def _answer(tools: Tools, text: str) -> str:
+    """Raises: refusals.Refused."""
+    session, guard = tools.session, tools.guard
+    if session.mechanism == PLAIN:
+        name, key = [*text.split("\0"), "", "", ""][1:3]
+        session.caller = guard.plain(name, key)
+        return ""
+    if session.scram is None:
+        session.scram = guard.scram(session.mechanism, text)
+        return session.scram.text
+    login, session.scram = session.scram, None
+    session.caller, last = login.finish(text)
+    return last
+
+
+# ---------------------------------------------------------------------------------------- rights
+
+
+def refusal(tools: Tools, right: Right, topic: str) -> Refused | None:
+    """Why the client may not do that; None: he may."""
+    found = tools.guard.refusal(right, topic, tools.session.caller or Caller())
+    if found is None:
+        return None
+    reasons = {refusals.Class.NOT_FOUND: Reason.GONE, refusals.Class.DENIED: Reason.DENIED}
+    return Refused(reasons.get(found.kind, Reason.LATER), found.message)
+
+
+def check(tools: Tools, right: Right, topic: str) -> None:
+    """Raises: Refused: DENIED; GONE: as far as he may know."""
+    found = refusal(tools, right, topic)
+    if found is not None:
+        note(tools, right, topic, refused=found.message)
+        raise found
+
+
+def check_group(tools: Tools, group: str) -> None:
+    """Raises: Refused: DENIED: he may not use that group of consumers."""
+    found = tools.guard.group_refusal(group, tools.session.caller or Caller())
+    if found is not None:
+        note(tools, "use group", group, refused=found.message)
+        raise Refused(Reason.DENIED, found.message)
+
+
+def note(tools: Tools, what: str, topic: str, *, refused: str = "") -> None:
+    """For the audit trail."""
+    caller = replace(tools.session.caller or Caller(), host=tools.session.host)
+    tools.guard.note(what, topic, caller=caller, refused=refused)
+
+
+async def open_partition(tools: Tools, right: Right, topic: str, index: int) -> Partition:
+    """The partition, for a client who has the right. Raises: Refused."""
+    check(tools, right, topic)
+    return await tools.partitions.open(topic, index)
+
+
+class SeenTopics:
+    """Topics as one client sees them, and may change them: a ``Topics`` before the one of the service."""
+
+    def __init__(self, tools: Tools) -> None:
+        self._tools = tools
+        self._topics = tools.topics
+
+    @property
+    def unfiltered(self) -> Topics:
+        """All topics of the service, to decide what this client may do. Never show them to it."""
+        return self._topics
+
+    async def list(self) -> Sequence[Topic]:
+        return self._seen(await self._topics.list())
+
+    async def find(self, names: Sequence[str]) -> Sequence[Topic]:
+        return self._seen(await self._topics.find(names))
+
+    async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
+        check(self._tools, Right.MANAGE, name)
+        made = await self._topics.create(name, partitions, settings)
+        note(self._tools, "create topic", name)
+        return made
+
+    async def delete(self, name: str) -> None:
+        check(self._tools, Right.MANAGE, name)
+        await self._topics.delete(name)
+        note(self._tools, "delete topic", name)
+
+    async def grow(self, name: str, partitions: int) -> Topic:
+        check(self._tools, Right.MANAGE, name)
+        grown = await self._topics.grow(name, partitions)
+        note(self._tools, "change topic", name)
+        return grown
+
+    async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
+        check(self._tools, Right.MANAGE, name)
+        changed = await self._topics.configure(name, settings)
+        note(self._tools, "change topic", name)
+        return changed
+
+    def _seen(self, topics: Iterable[Topic]) -> Sequence[Topic]:
+        why = ((topic, refusal(self._tools, Right.READ, topic.name)) for topic in topics)
+        return [topic for topic, no in why if no is None or no.reason is not Reason.GONE]

@@ -1,0 +1,183 @@
+"""Requests of a group's members: find the coordinator, join, get partitions, stay, leave."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from woodpecker.kafka.api.group_access import check_newcomer
+from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import (
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinedMember,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    LeavingMember,
+    LeftMember,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+
+GROUP = 0
+MOVE_MS, LOOK_MS = 5_000.0, 100.0  # some clients tell their program that a home is just moving
+ID_FIRST_VERSION = (
+    4  # of JoinGroup: since then members join twice, so that lost answers leave no ghosts
+)
+OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
+
+Answer = TypeVar("Answer", Joined, Synced, Error)
+
+
+async def find_coordinator(
+    tools: Tools, request: FindCoordinatorRequest
+) -> FindCoordinatorResponse:
+    """Where a group is at home. Transactions have no coordinator: Java's clients say so at once."""
+    if request.key_type != GROUP:
+        return FindCoordinatorResponse(
+            error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            error_message="transactions of Kafka are not supported",
+        )
+    until_ms = tools.runtime.monotonic_ms() + MOVE_MS
+    while True:
+        answer = await _find_home(tools, request.key)
+        is_moving = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
+        if not is_moving or tools.runtime.monotonic_ms() >= until_ms:
+            return answer
+        await tools.runtime.sleep_ms(LOOK_MS)
+
+
+async def _find_home(tools: Tools, group: str) -> FindCoordinatorResponse:
+    try:
+        check_group(tools, group)
+        node = await tools.groups.coordinator(group)
+    except Refused as error:
+        return FindCoordinatorResponse(
+            error_code=group_error_of(error), error_message=error.message
+        )
+    for broker in tools.brokers.all(tools.session.listener):
+        # The map names a dead member for some seconds. franz-go gives up where it is sent there twice.
+        if broker.node == node and await tools.brokers.answers(node):
+            return FindCoordinatorResponse(
+                node_id=broker.number, host=broker.host, port=broker.port
+            )
+    return FindCoordinatorResponse(error_code=Error.COORDINATOR_NOT_AVAILABLE)
+
+
+async def join_group(tools: Tools, request: JoinGroupRequest) -> JoinGroupResponse:
+    """Answered when all have joined."""
+    session, instance = tools.session, request.group_instance_id or ""
+    rebalance_ms = request.rebalance_timeout_ms
+    fresh_id = f"{instance or session.client}-{tools.runtime.token()}"
+
+    def make(call: int) -> Join:
+        return Join(
+            call=call,
+            member=request.member_id,
+            fresh_id=fresh_id,
+            id_first=session.version >= ID_FIRST_VERSION,
+            instance=instance,
+            client=session.client,
+            host=session.host,
+            session_timeout_ms=request.session_timeout_ms,
+            rebalance_timeout_ms=rebalance_ms if rebalance_ms >= 0 else request.session_timeout_ms,
+            protocol_type=request.protocol_type,
+            protocols=tuple((one.name, one.metadata) for one in request.protocols),
+        )
+
+    joined = await _ask(
+        tools, request.group_id, make, lambda error: Joined(error=error), request.member_id
+    )
+    return JoinGroupResponse(
+        error_code=joined.error,
+        generation_id=joined.generation,
+        protocol_name=joined.protocol,
+        leader=joined.leader,
+        member_id=joined.member,
+        members=[
+            JoinedMember(member_id=name, group_instance_id=static or None, metadata=metadata)
+            for name, static, metadata in joined.members
+        ],
+    )
+
+
+async def _ask(
+    tools: Tools,
+    group: str,
+    make: Callable[[int], Join | Sync | Beat | Leave],
+    failed: Callable[[Error], Answer],
+    changing: str | None = None,
+) -> Answer:
+    """``changing``: the member id in a request that changes who is in the group."""
+    if not group:
+        return failed(Error.INVALID_GROUP_ID)
+    try:
+        check_group(tools, group)
+        if changing is not None:
+            await check_newcomer(tools, group, changing)
+        return await tools.coordinator.find(group).ask(make)  # type: ignore[return-value]
+    except Refused as error:
+        return failed(group_error_of(error))
+
+
+async def sync_group(tools: Tools, request: SyncGroupRequest) -> SyncGroupResponse:
+    """The member's part, once the leader has divided."""
+
+    def make(call: int) -> Sync:
+        return Sync(
+            call=call,
+            member=request.member_id,
+            instance=request.group_instance_id or "",
+            generation=request.generation_id,
+            assignments={one.member_id: one.assignment for one in request.assignments},
+        )
+
+    synced = await _ask(tools, request.group_id, make, lambda error: Synced(error=error))
+    return SyncGroupResponse(error_code=synced.error, assignment=synced.assignment)
+
+
+async def heartbeat(tools: Tools, request: HeartbeatRequest) -> HeartbeatResponse:
+    """A sign of life; its answer tells of a rebalance."""
+
+    def make(call: int) -> Beat:
+        return Beat(
+            call=call,
+            member=request.member_id,
+            instance=request.group_instance_id or "",
+            generation=request.generation_id,
+        )
+
+    return HeartbeatResponse(error_code=await _ask(tools, request.group_id, make, Error))
+
+
+async def leave_group(tools: Tools, request: LeaveGroupRequest) -> LeaveGroupResponse:
+    """One member, or several that an administrator names."""
+    leaving = request.members or [LeavingMember(member_id=request.member_id)]
+    members = [await _leave(tools, request.group_id, one) for one in leaving]
+    errors = [one.error_code for one in members]
+    if request.members:
+        # Clients look for a new coordinator only if the whole request has that error.
+        errors = [error for error in errors if error not in OF_ONE_MEMBER]
+    error = errors[0] if errors else Error.NONE
+    return LeaveGroupResponse(error_code=error, members=members)
+
+
+async def _leave(tools: Tools, group: str, leaving: LeavingMember) -> LeftMember:
+    def make(call: int) -> Leave:
+        instance = leaving.group_instance_id or ""
+        return Leave(call=call, member=leaving.member_id, instance=instance)
+
+    return LeftMember(
+        member_id=leaving.member_id,
+        group_instance_id=leaving.group_instance_id,
+        error_code=await _ask(tools, group, make, Error, leaving.member_id),
+    )

@@ -1,0 +1,104 @@
+"""Where partitions begin and end, what was written when, and cutting them off at the beginning."""
+
+from __future__ import annotations
+
+from woodpecker.kafka.api.login import note, open_partition
+from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import (
+    DeleteRecordsPartitionResponse,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsTopicResponse,
+    EpochEndOffset,
+    LeaderEpochPartition,
+    LeaderEpochRequest,
+    LeaderEpochResponse,
+    LeaderEpochTopicResponse,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+)
+from woodpecker.streaming.core.access import Right
+
+LATEST, EARLIEST = -1, -2
+
+
+async def list_offsets(tools: Tools, request: ListOffsetsRequest) -> ListOffsetsResponse:
+    """The end, the beginning, or the first record of a time or later."""
+    topics = []
+    for topic in request.topics:
+        partitions = [
+            await _offset(tools, topic.name, one.partition_index, one.timestamp)
+            for one in topic.partitions
+        ]
+        topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
+    return ListOffsetsResponse(topics=topics)
+
+
+async def _offset(
+    tools: Tools, topic: str, index: int, time_ms: int
+) -> ListOffsetsPartitionResponse:
+    answer = ListOffsetsPartitionResponse(partition_index=index)
+    try:
+        partition = await open_partition(tools, Right.READ, topic, index)
+        answer.leader_epoch = partition.leader_epoch
+        if time_ms == LATEST:
+            answer.offset = await partition.end_offset()
+        elif time_ms == EARLIEST:
+            answer.offset = await partition.start_offset()
+        elif time_ms < 0:
+            answer.error_code = Error.UNSUPPORTED_VERSION
+        elif (found := await partition.find_time(time_ms)) is not None:
+            answer.offset, answer.timestamp = found.offset, found.time_ms
+            answer.leader_epoch = found.leader_epoch
+    except Refused as error:
+        answer.error_code = code = error_of(error)
+        tools.warn(topic, code, error.message)
+    return answer
+
+
+async def leader_epochs(tools: Tools, request: LeaderEpochRequest) -> LeaderEpochResponse:
+    """Nothing acknowledged is ever cut off: each epoch ends where the log ends."""
+    topics = []
+    for topic in request.topics:
+        partitions = [await _epoch_end(tools, topic.topic, one) for one in topic.partitions]
+        topics.append(LeaderEpochTopicResponse(topic=topic.topic, partitions=partitions))
+    return LeaderEpochResponse(topics=topics)
+
+
+async def _epoch_end(tools: Tools, topic: str, asked: LeaderEpochPartition) -> EpochEndOffset:
+    answer = EpochEndOffset(partition=asked.partition)
+    try:
+        partition = await open_partition(tools, Right.READ, topic, asked.partition)
+        if asked.leader_epoch > partition.leader_epoch:
+            answer.error_code = Error.UNKNOWN_LEADER_EPOCH
+        else:
+            answer.end_offset = await partition.end_offset()
+            answer.leader_epoch = asked.leader_epoch
+    except Refused as error:
+        answer.error_code = error_of(error)
+    return answer
+
+
+async def delete_records(tools: Tools, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+    """Nothing below an offset is shown any more."""
+    topics = []
+    for topic in request.topics:
+        partitions = []
+        for one in topic.partitions:
+            answer = DeleteRecordsPartitionResponse(partition_index=one.partition_index)
+            try:
+                partition = await open_partition(
+                    tools, Right.MANAGE, topic.name, one.partition_index
+                )
+                answer.low_watermark = await partition.delete_records(one.offset)
+                note(tools, "delete records of", f"{topic.name}:{one.partition_index}")
+            except Refused as error:
+                answer.error_code = error_of(error)
+            partitions.append(answer)
+        topics.append(DeleteRecordsTopicResponse(name=topic.name, partitions=partitions))
+    return DeleteRecordsResponse(topics=topics)

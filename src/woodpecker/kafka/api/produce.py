@@ -1,0 +1,213 @@
+"""Produce: batches go to the log in the order in which they came; answers when all of them are durable."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from msgspec import Struct
+
+from woodpecker.codec.kafka_records import BadBatch, BatchHead, check, unpack, with_append_time
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.api.login import open_partition, refusal
+from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.connection import HangUp, Later, Silence
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.ports import (
+    BatchRules,
+    NewBatch,
+    Outcome,
+    Partition,
+    Reason,
+    Refused,
+    is_name,
+)
+from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import (
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    ProducePartition,
+    ProducePartitionResponse,
+    ProduceRequest,
+    ProduceResponse,
+    ProduceTopicResponse,
+)
+from woodpecker.streaming.core.access import Right
+
+DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
+EARLY_MS = 5_000  # a batch that comes later was sent after its client had heard the refusal
+EARLY_MAX_COUNT = 20_000  # of one connection
+NO_TIME = -1
+INT32_MAX = 0x7FFFFFFF
+THROTTLE_STEP_MS = 1_000  # the other members hear once a second who is waiting for a quota
+
+
+class _Begun(Struct):
+    """A batch on its way, or refused at once."""
+
+    topic: str
+    index: int
+    offset: Outcome | None = None
+    error: Error = Error.NONE
+    message: str | None = None
+    append_time_ms: int = -1
+
+
+async def produce(tools: Tools, request: ProduceRequest) -> Later:
+    """Hand all batches to the log; the answer comes later."""
+    limited = await _limited(tools, request)
+    if limited:
+        await _wait_for_quotas(tools, limited)
+    begun = []
+    for topic in request.topic_data:
+        for partition in topic.partition_data:
+            one = _Begun(topic.name, partition.index)
+            begun.append(one)
+            if request.acks not in (0, *DURABLE):
+                one.error = Error.INVALID_REQUIRED_ACKS
+            elif tools.session.too_large:
+                one.error, one.message = Error.MESSAGE_TOO_LARGE, tools.session.too_large
+            else:
+                await _begin(tools, one, partition)
+    waits = (one.offset for one in reversed(begun) if one.offset is not None)
+    return Later(waits, partial(_finish, tools, request.acks, begun, _throttle_ms(limited)))
+
+
+async def _limited(tools: Tools, request: ProduceRequest) -> list[Partition]:
+    """The partitions of the request that a quota may apply to."""
+    rules, found = tools.guard.rules, []
+    for topic in request.topic_data if rules is not None and rules.quotas else ():
+        if refusal(tools, Right.WRITE, topic.name) is None:
+            for sent in topic.partition_data:
+                # Its batch meets the same refusal, and is answered with it.
+                with suppress(Refused):
+                    found.append(await tools.partitions.open(topic.name, sent.index))
+    return found
+
+
+def _throttle_ms(partitions: list[Partition]) -> int:
+    return min(max([one.throttle_ms() for one in partitions]), INT32_MAX) if partitions else 0
+
+
+async def _wait_for_quotas(tools: Tools, partitions: list[Partition]) -> None:
+    """Hold up the connection until earlier batches are paid for.
+
+    Kafka delays the next request instead, which a client escapes by connecting again. The wait only
+    gets shorter, so that other connections cannot starve this one.
+    """
+    left_ms = _throttle_ms(partitions)
+    while left_ms > 0:
+        await tools.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
+        left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
+
+
+async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
+    try:
+        data = sent.records or b""
+        head = check(memoryview(data))
+        partition = await _open(tools, one, head)
+        rules, newest_ms = partition.rules, head.newest_ms
+        _obey(tools, rules, data)
+        if rules.has_append_time:
+            one.append_time_ms = newest_ms = tools.runtime.now_us() // 1000
+            data = with_append_time(data, newest_ms)
+        batch = NewBatch(
+            data=data,
+            count=head.count,
+            newest_ms=newest_ms,
+            producer_id=head.producer_id,
+            producer_epoch=head.producer_epoch,
+            sequence=head.sequence,
+        )
+        one.offset = partition.produce(batch, tools.session.producers)
+    except BadBatch as error:
+        one.error, one.message = error.error, str(error)
+    except Refused as error:
+        one.error, one.message = error_of(error), error.message
+
+
+def _obey(tools: Tools, rules: BatchRules, data: bytes) -> None:
+    """Raises: BadBatch: a setting of the topic forbids this batch."""
+    if len(data) > rules.max_bytes:
+        text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
+        raise BadBatch(Error.MESSAGE_TOO_LARGE, text)
+    if rules.before_max_ms is None or rules.has_append_time:
+        return
+    try:
+        records = unpack(data)  # the head does not state the oldest time
+    except Corrupt as error:
+        raise BadBatch(Error.INVALID_RECORD, str(error)) from error
+    oldest_ms = tools.runtime.now_us() // 1000 - rules.before_max_ms
+    if any(NO_TIME != record.time_ms < oldest_ms for record in records):
+        text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
+        raise BadBatch(Error.INVALID_TIMESTAMP, text)
+
+
+async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
+    """The partition. No batch overtakes one that came before the partition was served here. **P**
+
+    Raises: Refused, HangUp.
+    """
+    early, key = tools.session.early, (one.topic, one.index, head.producer_id)
+    first = head.sequence
+    if key in early:
+        epoch, sequence, until_ms = early[key]
+        if epoch == head.producer_epoch and tools.runtime.monotonic_ms() < until_ms:
+            first = sequence
+    try:
+        partition = await open_partition(tools, Right.WRITE, one.topic, one.index)
+    except Refused:
+        if head.producer_id >= 0 and is_name(one.topic):
+            early[key] = head.producer_epoch, first, tools.runtime.monotonic_ms() + EARLY_MS
+        if len(early) > EARLY_MAX_COUNT:
+            raise HangUp("it writes to too many partitions that are not served here") from None
+        raise
+    if head.sequence > first:
+        raise Refused(Reason.LATER, f"sequence {first} was refused for the moment and comes first")
+    early.pop(key, None)
+    return partition
+
+
+def _finish(
+    tools: Tools, acks: int, begun: list[_Begun], throttle_ms: int
+) -> ProduceResponse | Silence:
+    topics: dict[str, list[ProducePartitionResponse]] = {}
+    for one in begun:
+        topics.setdefault(one.topic, []).append(_finish_one(one))
+        if one.error:
+            tools.warn(one.topic, one.error, one.message or "")
+    if acks == 0:
+        failed = [one for one in begun if one.error]
+        if failed:  # the only way to tell a client that listens to no answer
+            raise HangUp(f"a batch for {failed[0].topic!r} was refused: {failed[0].message}")
+        return Silence()
+    responses = [
+        ProduceTopicResponse(name=name, partition_responses=partitions)
+        for name, partitions in topics.items()
+    ]
+    return ProduceResponse(responses=responses, throttle_time_ms=throttle_ms)
+
+
+def _finish_one(one: _Begun) -> ProducePartitionResponse:
+    if one.offset is not None:
+        try:
+            return ProducePartitionResponse(
+                index=one.index,
+                base_offset=one.offset.result(),
+                log_append_time_ms=one.append_time_ms,
+            )
+        except Refused as error:
+            one.error, one.message = error_of(error), error.message
+    return ProducePartitionResponse(
+        index=one.index, error_code=one.error, error_message=one.message
+    )
+
+
+async def give_producer_id(tools: Tools, request: InitProducerIdRequest) -> InitProducerIdResponse:
+    """63 random bits: none comes twice, and nothing has to be stored."""
+    if request.transactional_id is not None:
+        return InitProducerIdResponse(error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    return InitProducerIdResponse(
+        producer_id=int(tools.runtime.token()[:16], 16) >> 1, producer_epoch=0
+    )

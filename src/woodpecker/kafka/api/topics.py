@@ -1,0 +1,231 @@
+"""Metadata and administration of topics."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Collection, Sequence
+
+from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.context import BrokerAddress, Tools
+from woodpecker.kafka.ports import NAME_RULE, Reason, Refused, Topic, is_name
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.topics_api import (
+    Broker,
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    DeletedTopic,
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    GrownTopic,
+    GrownTopicResponse,
+    MetadataPartition,
+    MetadataRequest,
+    MetadataResponse,
+    MetadataTopicResponse,
+    NewTopic,
+    NewTopicResponse,
+)
+
+DEFAULT_PARTITIONS = 1
+# Monitors ask for these. An empty topic of that name would tell them that there are no groups.
+INTERNAL = frozenset(
+    {"__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"}
+)
+
+_log = logging.getLogger("woodpecker.kafka")
+
+
+# -------------------------------------------------------------------------------------- metadata
+
+
+async def describe(tools: Tools, request: MetadataRequest) -> MetadataResponse:
+    """Brokers and topics; those that are missing are made if client and settings allow."""
+    brokers = tools.brokers.all(tools.session.listener)
+    numbers = {broker.node: broker.number for broker in brokers}
+    if request.topics is None:
+        known = await _all(tools)
+        topics = [_shown(topic, numbers) for topic in known]
+    else:
+        names = list(dict.fromkeys(topic.name for topic in request.topics))
+        topics = await _named(tools, names, numbers, may_create=request.allow_auto_topic_creation)
+    return MetadataResponse(
+        brokers=[_broker(broker) for broker in brokers],
+        cluster_id=tools.brokers.cluster_id,
+        controller_id=min(numbers.values(), default=-1),
+        topics=topics,
+    )
+
+
+def _broker(broker: BrokerAddress) -> Broker:
+    return Broker(node_id=broker.number, host=broker.host, port=broker.port, rack=broker.zone)
+
+
+async def _all(tools: Tools) -> Sequence[Topic]:
+    try:
+        return await tools.topics.list()
+    except Refused as error:
+        # This request has no error code, and clients would believe an empty list.
+        raise HangUp(f"the topics cannot be listed now: {error.message}") from error
+
+
+async def _named(
+    tools: Tools, names: list[str], numbers: dict[str, int], *, may_create: bool
+) -> list[MetadataTopicResponse]:
+    try:
+        found = {topic.name: topic for topic in await tools.topics.find(names)} if names else {}
+    except Refused as error:
+        return [MetadataTopicResponse(name=name, error_code=error_of(error)) for name in names]
+    topics = []
+    for name in names:
+        if name in found:
+            topics.append(_shown(found[name], numbers))
+        elif not is_name(name):
+            code = Error.INVALID_TOPIC_EXCEPTION
+            tools.warn(name, code, NAME_RULE)
+            topics.append(MetadataTopicResponse(name=name, error_code=code))
+        elif may_create and tools.auto_create and name not in INTERNAL:
+            topics.append(await _made(tools, name, numbers))
+        else:
+            code = Error.UNKNOWN_TOPIC_OR_PARTITION
+            topics.append(MetadataTopicResponse(name=name, error_code=code))
+    return topics
+
+
+async def _made(tools: Tools, name: str, numbers: dict[str, int]) -> MetadataTopicResponse:
+    """A topic that makes itself; somebody else may have made it first."""
+    try:
+        return _shown(await tools.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
+    except Refused as error:
+        is_there = error.reason is Reason.EXISTS
+        code = Error.LEADER_NOT_AVAILABLE if is_there else error_of(error)  # asks again
+        tools.warn(name, code, error.message)
+        return MetadataTopicResponse(name=name, error_code=code)
+
+
+def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
+    partitions = []
+    for partition in topic.partitions:
+        leader = numbers.get(partition.leader, -1)
+        replicas = () if leader < 0 else (leader,)
+        partitions.append(
+            MetadataPartition(
+                error_code=Error.LEADER_NOT_AVAILABLE if leader < 0 else Error.NONE,
+                partition_index=partition.index,
+                leader_id=leader,
+                leader_epoch=partition.leader_epoch,
+                replica_nodes=replicas,
+                isr_nodes=replicas,
+            )
+        )
+    return MetadataTopicResponse(name=topic.name, partitions=partitions)
+
+
+# ------------------------------------------------------------------------------- administration
+
+
+async def create_topics(tools: Tools, request: CreateTopicsRequest) -> CreateTopicsResponse:
+    """Any replication factor is right: copies are the store's affair."""
+    names = [topic.name for topic in request.topics]
+    topics = []
+    for topic in request.topics:
+        if names.count(topic.name) > 1:
+            refused: Refused | None = Refused(Reason.INVALID, f"{topic.name} is named twice")
+        else:
+            refused = await _refusal(_create(tools, topic, validate_only=request.validate_only))
+        if refused is not None:
+            tools.warn(topic.name, error_of(refused), refused.message)
+        topics.append(
+            NewTopicResponse(
+                name=topic.name,
+                error_code=Error.NONE if refused is None else error_of(refused),
+                error_message=None if refused is None else refused.message,
+            )
+        )
+    return CreateTopicsResponse(topics=topics)
+
+
+async def _create(tools: Tools, topic: NewTopic, *, validate_only: bool) -> None:
+    if not is_name(topic.name):
+        raise Refused(Reason.BAD_NAME, f"{topic.name[:300]!r}: {NAME_RULE}")
+    count = len(topic.assignments) or topic.num_partitions
+    if count == -1:
+        count = DEFAULT_PARTITIONS
+    if count < 1:
+        raise Refused(Reason.BAD_PARTITIONS, f"{count} partitions: give 1 or more")
+    settings = {one.name: one.value or "" for one in topic.configs}
+    topic_settings.check(settings)
+    there = Refused(Reason.EXISTS, f"Topic '{topic.name}' already exists.")  # scripts know the text
+    if validate_only:
+        if await tools.topics.find([topic.name]):
+            raise there
+        return
+    try:
+        made = await tools.topics.create(topic.name, count, settings)
+    except Refused as refused:
+        is_topic = refused.reason is Reason.EXISTS and await tools.topics.find([topic.name])
+        raise (there if is_topic else refused) from None  # else a partition's name is taken
+    warn_of_caveats(made, settings)
+
+
+def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:
+    """Log each of the settings just given that the topic does not enforce."""
+    for name, reason in topic_settings.caveats(topic.settings, topic.active).items():
+        if name in given:
+            _log.warning("topic %r: %.100r is not enforced: %s", topic.name, name, reason)
+
+
+async def delete_topics(tools: Tools, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
+    """Each with all of its partitions."""
+    responses = []
+    for name in request.topic_names:
+        refused = await _refusal(_delete(tools, name))
+        code = Error.NONE if refused is None else error_of(refused)
+        responses.append(DeletedTopic(name=name, error_code=code))
+    return DeleteTopicsResponse(responses=responses)
+
+
+async def _delete(tools: Tools, name: str) -> None:
+    if not await tools.topics.find([name]):
+        raise Refused(Reason.GONE, f"there is no topic {name}")
+    await tools.topics.delete(name)
+
+
+async def create_partitions(
+    tools: Tools, request: CreatePartitionsRequest
+) -> CreatePartitionsResponse:
+    """Let topics grow."""
+    results = []
+    for topic in request.topics:
+        refused = await _refusal(_grow(tools, topic, validate_only=request.validate_only))
+        results.append(
+            GrownTopicResponse(
+                name=topic.name,
+                error_code=Error.NONE if refused is None else error_of(refused),
+                error_message=None if refused is None else refused.message,
+            )
+        )
+    return CreatePartitionsResponse(results=results)
+
+
+async def _grow(tools: Tools, topic: GrownTopic, *, validate_only: bool) -> None:
+    known = await tools.topics.find([topic.name])
+    if not known:
+        raise Refused(Reason.GONE, f"there is no topic {topic.name}")
+    count = len(known[0].partitions)
+    if topic.count <= count:
+        text = f"topic {topic.name} has {count} partitions; it can only get more"
+        raise Refused(Reason.BAD_PARTITIONS, text)
+    if not validate_only:
+        await tools.topics.grow(topic.name, topic.count)
+
+
+async def _refusal(act: Awaitable[object]) -> Refused | None:
+    try:
+        await act
+    except Refused as refused:
+        return refused
+    return None

@@ -1,0 +1,1 @@
+"""Implements ``kafka/ports.py`` on the channels of the streaming service."""

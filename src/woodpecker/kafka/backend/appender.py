@@ -1,0 +1,179 @@
+"""Record batches on their way into the log of one life: judged and written in the order in which they came.
+
+What the log has no room for yet waits here, and all that comes after it. Nothing is awaited between judging a
+batch and writing it. **P**
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+
+from msgspec import Struct
+
+from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.kafka.backend.refusals import FOR_THE_MOMENT, refused
+from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.admission import Refuse
+from woodpecker.streaming.core.batch_meta import Facts, Records
+from woodpecker.streaming.core.kafka_admission import Again, judge_records
+from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
+from woodpecker.streaming.node.sequencer import refusal_of
+
+LATER_MS = 100
+
+
+class _Sent(Struct, frozen=True, kw_only=True):
+    """One batch, and where its answer goes."""
+
+    vcid: int
+    batch: NewBatch
+    records: Records
+    connection: Connection
+    ahead_max_ms: int
+    done: asyncio.Future[int]
+
+
+class Producing:
+    """See the module. One event loop."""
+
+    def __init__(self, life: Life) -> None:
+        self._life = life
+        self._waiting: deque[_Sent] = deque()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def put(
+        self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
+    ) -> asyncio.Future[int]:
+        """Write it after all that came before; its base offset once it is durable. Raises: Refused."""
+        done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        records = Records(
+            count=batch.count,
+            size_bytes=len(batch.data),
+            newest_ms=max(batch.newest_ms, -1),
+            producer=batch.producer_id,
+            epoch=batch.producer_epoch,
+            sequence=batch.sequence,
+        )
+        sent = _Sent(
+            vcid=vcid,
+            batch=batch,
+            records=records,
+            connection=connection,
+            ahead_max_ms=ahead_max_ms,
+            done=done,
+        )
+        if self._waiting or not self._life.has_room(_cost_of(sent)):
+            self._waiting.append(sent)
+            if len(self._waiting) == 1:
+                self._spawn(self._write_waiting(), "Kafka batches wait for room")
+        else:
+            self._take(sent)
+        return done
+
+    async def _write_waiting(self) -> None:
+        while self._waiting:
+            await self._life.wait_for_room(_cost_of(self._waiting[0]))
+            self._take(self._waiting.popleft())
+
+    def _spawn(self, work: object, name: str) -> None:
+        task = self._life.runtime.spawn(work, f"{self._life.name}: {name}")  # type: ignore[arg-type]
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # --- one step ---
+
+    def _take(self, sent: _Sent) -> None:
+        """Judge, sequence, fold, submit."""
+        life, line = self._life, self._life.line
+        if life.refusal is not None:
+            self._refuse(sent, life.refusal)
+            return
+        judged = judge_records(
+            line.fold,
+            sent.vcid,
+            sent.records,
+            tick=line.next_tick,
+            pressure=life.tools.quotas.pressure(line.fold, sent.vcid, life.pressure, rate=False),
+            held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
+            ahead_max_ms=sent.ahead_max_ms,
+            wall_us=life.runtime.now_us(),
+        )
+        match judged:
+            case Again(offset=offset):
+                life.counts.repeat()
+                line.after_all(lambda refusal: self._answer(sent, refusal, offset), is_repeat=True)
+            case Refuse():
+                life.counts.refused(judged.refusal)
+                self._hold_back(sent, judged.refusal)
+                self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
+            case Records():
+                self._write(sent)
+
+    def _write(self, sent: _Sent) -> None:
+        life, line = self._life, self._life.line
+        facts: Facts | None = None
+        sent_ms = life.runtime.monotonic_ms()
+
+        def answer(refusal: Refusal | None) -> None:
+            assert facts is not None
+            if refusal is None:
+                life.counts.ack(sent.records.size_bytes, life.runtime.monotonic_ms() - sent_ms)
+            self._answer(sent, refusal, facts.column.offset)
+
+        try:
+            facts = line.write_control(
+                sent.records, vcid=sent.vcid, payload=sent.batch.data, answer=answer
+            )
+        except WoodpeckerError as error:
+            if isinstance(error, NotWritten) and line.ended is None:  # no room after all
+                refusal = Refusal(kind=Class.LATER, message=str(error), after_ms=LATER_MS)
+            elif isinstance(error, InvalidRequest):
+                refusal = Refusal(kind=Class.INVALID, message=str(error))
+            else:
+                refusal = refusal_of(error)
+            self._refuse(sent, refusal)
+            return
+        sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
+        self._life.tools.quotas.wrote(self._life.name, line.fold, sent.vcid, len(sent.batch.data))
+
+    # --- answers ---
+
+    def _answer(self, sent: _Sent, refusal: Refusal | None, offset: int) -> None:
+        if refusal is not None:
+            self._refuse(sent, refusal)
+        elif not sent.done.done():
+            sent.done.set_result(offset)
+
+    async def _refuse_when_sure(self, sent: _Sent, refuse: Refuse) -> None:
+        """What is not in the fold may be at a newer owner: a replaced one must not say so. **P**"""
+        refusal = refuse.refusal
+        try:
+            await self._life.settled()
+            if refuse.needs_proof:
+                await self._life.prove()
+        except refusals.Refused as error:
+            refusal = error.refusal
+        self._refuse(sent, refusal)
+
+    def _refuse(self, sent: _Sent, refusal: Refusal) -> None:
+        self._hold_back(sent, refusal)
+        if not sent.done.done():
+            sent.done.set_exception(refused(refusal))
+            sent.done.exception()  # its client may have gone
+
+    def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
+        """What follows a batch that comes again has to wait for it. **P**"""
+        records, held = sent.records, sent.connection.refused
+        if records.producer < 0 or refused(refusal).reason not in FOR_THE_MOMENT:
+            return
+        key = sent.vcid, records.producer
+        if key not in held or held[key][0] < records.epoch:
+            held[key] = records.epoch, records.sequence
+
+
+def _cost_of(sent: _Sent) -> int:
+    return sent.records.size_bytes + ENTRY_OVERHEAD_BYTES

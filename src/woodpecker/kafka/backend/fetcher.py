@@ -1,0 +1,239 @@
+"""From an offset to record batches: out of the tail buffer, or out of the log.
+
+Only batches that say an offset deliver anything. A transaction is delivered where its commit stands, so its bodies
+are gathered there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.backend.native import batch_of
+from woodpecker.kafka.backend.views import View
+from woodpecker.kafka.ports import StoredBatch
+from woodpecker.streaming.core.assembly import Delivery
+from woodpecker.streaming.core.assembly import Piece as Part
+from woodpecker.streaming.core.batch_meta import Data, Facts, Records
+from woodpecker.streaming.core.marks import Place
+from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.read.log_batch import Piece
+from woodpecker.streaming.node.read.outgoing_batches import whole_of
+
+SLOTS_A_TURN = 1000  # looked at before others have their turn
+
+
+@dataclass(slots=True, kw_only=True)
+class Found:
+    """Batches found so far, from the one that holds ``next`` on."""
+
+    next: int  # offset
+    max_bytes: int
+    batches: list[StoredBatch] = field(default_factory=list)
+    size_bytes: int = 0
+
+    def add(self, batch: StoredBatch) -> bool:
+        """Take the next one; whether there is room for more. The first one always goes."""
+        if self.batches and self.size_bytes + len(batch.data) > self.max_bytes:
+            return False
+        self.batches.append(batch)
+        self.size_bytes += len(batch.data)
+        self.next = batch.base_offset + batch.count
+        return self.size_bytes < self.max_bytes
+
+
+class Fetching:
+    """Reads one channel of one life."""
+
+    def __init__(self, life: Life, view: View, epoch_base: int) -> None:
+        self._life = life
+        self._view = view
+        self._epoch_base = epoch_base
+
+    @property
+    def end(self) -> int:
+        """The offset after all that is acknowledged."""
+        return self._view.end
+
+    async def at_tail(self, found: Found) -> bool:
+        """Take what is remembered of the tail; False: look for ``found.next`` from further back."""
+        while found.next < self._view.end:
+            slots, before = self._view.recent(found.next), found.next
+            if slots is None:
+                return False
+            for number in slots:
+                try:
+                    slot = self._life.tail.read(number)
+                except KeyError:
+                    return False  # evicted
+                if slot is None or slot.number != number or not isinstance(slot.content, Piece):
+                    return False
+                if _holds(slot.content.facts, found.next) and not await self._take(
+                    found, slot.content
+                ):
+                    return True
+            if found.next == before:
+                return False
+        return True
+
+    async def from_log(self, found: Found, begin: Place, until_ms: float) -> Place:
+        """Take what is at or after ``begin``. Returns: where to go on: the rest is far, or there was no time.
+
+        Raises: OutOfRange and the like.
+        """
+        life, end = self._life, self._view.end
+        reached = begin
+        async for pieces, end_of_stretch in self._stretches(begin):
+            reached = end_of_stretch
+            for piece in pieces:
+                facts = piece.facts
+                is_wanted = _holds(facts, found.next)
+                if is_wanted and (not await self._take(found, piece) or found.next >= end):
+                    return _before(facts) if _holds(facts, found.next) else _after(facts)
+            if found.batches or life.runtime.monotonic_ms() >= until_ms:
+                break
+            await life.runtime.sleep_ms(0)
+        return reached
+
+    async def first_offset(self, seq: int, known: Place) -> int:
+        """Of the first message in a batch that begins at ``seq`` or later; ``known``: a later place."""
+        count = 0  # from before offsets were counted
+        async for piece in self._pieces(seq):
+            facts = piece.facts
+            if facts.seq >= known[0]:
+                break
+            if facts.column.offset >= 0:
+                return facts.column.offset - count
+            if facts.seq < self._life.line.fold.counted_from:
+                count += delivered(facts.column.body, facts.count)
+        return known[1] - count
+
+    async def seq_of(self, offset: int, begin: Place) -> int:
+        """Where the batch begins that holds ``offset``, looked for from ``begin`` on; the tail, if there is none."""
+        seq = begin[0]
+        async for pieces, (end, _) in self._stretches(begin):
+            seq = end
+            for piece in pieces:
+                if _holds(piece.facts, offset):
+                    return piece.facts.seq
+        return seq
+
+    async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[Piece], Place]]:
+        """Batches of the channel from a place on that deliver something, and the place behind each stretch.
+
+        Those from before offsets were counted get theirs.
+        """
+        seq, offset = place
+        async for pieces, end in self._own(seq):
+            numbered = []
+            for piece in pieces:
+                facts = piece.facts
+                if facts.seq < self._life.line.fold.counted_from:
+                    if not delivered(facts.column.body, facts.count):
+                        continue
+                    piece = piece.at_offset(offset)  # noqa: PLW2901  the same one
+                elif facts.column.offset < 0:
+                    continue
+                numbered.append(piece)
+                _, offset = _after(piece.facts)
+            yield numbered, (end, offset)
+
+    async def _pieces(self, seq: int) -> AsyncIterator[Piece]:
+        async for pieces, _ in self._own(seq):
+            for piece in pieces:
+                yield piece
+
+    async def _own(self, seq: int) -> AsyncIterator[tuple[Sequence[Piece], int]]:
+        """Batches of the channel from ``seq`` on up to what is acknowledged, and the seq behind each stretch."""
+        life, vcid = self._life, self._view.vcid
+        while seq < life.line.acked:
+            number = life.tail.attach(seq)
+            if number is None:
+                run = await life.runs.at(seq, life.line.acked)
+                life.runs.use(vcid, run)
+                yield run.of(vcid, seq), run.end
+                seq = run.end
+                continue
+            pieces: list[Piece] = []
+            try:
+                for _ in range(SLOTS_A_TURN):
+                    slot = life.tail.read(number)
+                    if slot is None:
+                        break
+                    if isinstance(slot.content, Piece):
+                        seq = slot.content.facts.end
+                        if slot.vcid == vcid:
+                            pieces.append(slot.content)
+                    number = slot.number + 1
+            except KeyError:
+                pass  # evicted meanwhile: from the log
+            yield pieces, seq
+
+    # --- inside ---
+
+    async def _take(self, found: Found, piece: Piece) -> bool:
+        facts = piece.facts
+        column, body = facts.column, facts.column.body
+        epoch = self._epoch_base + column.term
+        count = delivered(body, facts.count)
+        if isinstance(body, Records):
+            data: bytes | memoryview = piece.messages.payloads[0]
+        else:
+            pieces = [piece]
+            if isinstance(body, Data) and body.txn >= 0:
+                pieces = await self._bodies(facts, body)
+            data = self._packed(pieces, facts, count, epoch)
+        return found.add(
+            StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
+        )
+
+    def _packed(self, pieces: Sequence[Piece], last: Facts, count: int, epoch: int) -> bytes:
+        """Messages of a plain batch or transaction as one; ``last``: what delivers them."""
+        body = last.column.body
+        is_txn = isinstance(body, Data) and body.txn >= 0
+        delivery = Delivery(
+            pieces=tuple(Part(facts=piece.facts, content=piece) for piece in pieces),
+            seq=last.end - 1 if is_txn else last.seq,
+            tick=last.last_tick if is_txn else last.tick,
+            count=count,
+            low=last.column.low,
+            term=last.column.term,
+            is_txn=is_txn,
+            is_joined=isinstance(body, Data) and body.join,
+        )
+        whole = whole_of(delivery)
+        if len(whole.messages) != count:
+            where = f"seq {last.seq}"
+            raise Corrupt(
+                f"{len(whole.messages)} messages at {where}, counted are {count}", where=where
+            )
+        return batch_of(
+            whole.messages, offset=last.column.offset, ticks=whole.ticks, leader_epoch=epoch
+        )
+
+    async def _bodies(self, commit: Facts, data: Data) -> list[Piece]:
+        """The batches of a transaction that hold messages, in order."""
+        pieces = []
+        async for piece in self._pieces(data.txn):
+            body = piece.facts.column.body
+            if isinstance(body, Data) and body.txn == data.txn and piece.facts.messages:
+                pieces.append(piece)
+            if piece.facts.seq >= commit.seq:
+                break
+        return pieces
+
+
+def _before(facts: Facts) -> Place:
+    return facts.seq, facts.column.offset
+
+
+def _after(facts: Facts) -> Place:
+    return facts.end, facts.column.offset + delivered(facts.column.body, facts.count)
+
+
+def _holds(facts: Facts, offset: int) -> bool:
+    """Whether something at or after ``offset`` is in the batch."""
+    first = facts.column.offset
+    return first >= 0 and first + delivered(facts.column.body, facts.count) > offset

@@ -1,0 +1,308 @@
+"""Consumer groups that are at home in logs of this node: ``kafka.ports.GroupLog`` and ``Groups``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+
+from woodpecker.core.backoff import delay_ms
+from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.kafka.backend.refusals import refused, refused_by
+from woodpecker.kafka.ports import GroupLog, Reason, Refused
+from woodpecker.streaming.codec.records import COUNTERS
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
+from woodpecker.streaming.core.groups import (
+    Committed,
+    Generation,
+    Group,
+    changes,
+    expired,
+    generation_records,
+    home_of,
+)
+from woodpecker.streaming.core.records import Counters
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.frames import MapEntry
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, Life
+from woodpecker.streaming.node.sequencer import refusal_of
+from woodpecker.streaming.node.service import StreamingNode
+from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
+
+COLUMN_ROOM_BYTES = 32 << 10  # for the offsets of one record
+OFFSET_BYTES = 32  # of a committed offset at most, without its metadata
+EXPIRE_MS = 3_600_000.0
+NOBODY = "no node serves the home of group {!r} now"
+
+
+class LedGroupLog:
+    """The groups of one life. One event loop."""
+
+    def __init__(self, life: Life) -> None:
+        self.life = life
+
+    @property
+    def groups(self) -> Mapping[str, Group]:
+        """As written so far."""
+        return self.life.line.fold.groups
+
+    async def prove(self) -> None:
+        """Return when this node surely led at some time after the call, and ``groups`` is durable."""
+        try:
+            await self.life.settled()
+            await self.life.prove()
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+
+    async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
+        """Committed offsets by vcid. Raises: Refused."""
+        changed = changes(self.groups.get(group), offsets, self.life.line.next_tick)
+        if changed:
+            await self._write([Commit(group=group, offsets=part) for part in _parts(changed)])
+        elif self.life.proof_age_ms < LOOK_AT_OWNER_MS:
+            await self._settled()
+        else:
+            await self.prove()
+
+    async def record(self, group: str, generation: Generation) -> None:
+        """A generation. Raises: Refused."""
+        await self._check()
+        # The changes are relative to the fold, so nothing may be awaited before they are written.
+        parts = generation_records(group, self.groups.get(group, Group()).generation, generation)
+        await self._submit(
+            [Rebalance(group=group, generation=one, left=left) for one, left in parts]
+        )
+
+    async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
+        """Delete committed offsets; None: the whole group. Raises: Refused."""
+        if vcids is None:
+            await self._write([Forget(group=group)])
+        elif vcids:
+            most = COLUMN_ROOM_BYTES // OFFSET_BYTES
+            cuts = range(0, len(vcids), most)
+            parts = [tuple(vcids[at : at + most]) for at in cuts]
+            await self._write([Forget(group=group, vcids=part) for part in parts])
+
+    async def ended(self) -> None:
+        """Return when this node leads it no longer."""
+        await self.life.ended.wait()
+
+    async def look_after(self) -> None:
+        """Until cancelled: notice when members are told that all is well by a replaced owner; let old groups go."""
+        expire_ms = self.life.runtime.monotonic_ms() + EXPIRE_MS
+        while True:
+            await self.life.runtime.sleep_ms(LOOK_AT_OWNER_MS)
+            if any(one.generation and one.generation.members for one in self.groups.values()):
+                self.life.look_now_and_then()
+            if self.life.runtime.monotonic_ms() >= expire_ms:
+                expire_ms += EXPIRE_MS
+                await self._expire()
+
+    async def _expire(self) -> None:
+        for name in expired(self.groups, self.life.line.next_tick):
+            try:
+                await self.forget(name)
+            except Refused:
+                return  # the next time
+
+    # --- inside ---
+
+    async def _write(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
+        """All in one go; durable when this returns. Raises: Refused."""
+        await self._check()
+        await self._submit(bodies)
+
+    async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
+        life = self.life
+        answers: list[asyncio.Future[Refusal | None]] = []
+        try:
+            for body in bodies:
+                done: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
+                life.line.write_control(body, answer=done.set_result)
+                answers.append(done)
+        except InvalidRequest as error:
+            raise Refused(Reason.INVALID, str(error)) from error
+        except WoodpeckerError as error:
+            if isinstance(error, NotWritten) and life.line.ended is None:
+                raise Refused(Reason.LATER, str(error)) from error  # no room
+            raise refused(refusal_of(error)) from error
+        # A client that hangs up cancels this wait; the line answers all the same.
+        for refusal in [await asyncio.shield(done) for done in answers]:
+            if refusal is not None:
+                raise refused(refusal)
+
+    async def _check(self) -> None:
+        """Raises: Refused: NOT_LEADER, LATER."""
+        life = self.life
+        if life.refusal is None and life.line.fold.counted_from < 0:
+            try:
+                await life.follow_level()
+            except WoodpeckerError as error:
+                raise refused_by(error) from error
+        if life.refusal is not None:
+            raise refused(life.refusal)
+        if life.line.fold.counted_from < 0:
+            text = "this store is at feature level 1: `woodpecker cluster upgrade` lets consumer groups in"
+            raise Refused(Reason.LATER, text)
+        if life.pressure.control_room_bytes <= 0:
+            raise Refused(Reason.LATER, f"the log of {life.name} takes nothing now")
+
+    async def _settled(self) -> None:
+        try:
+            await self.life.settled()
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+
+
+class LedGroups:
+    """See the module. One event loop; ``start``, then ``close``.
+
+    Args:
+        owner_of: who serves a pchannel, by the newest map.
+        ask: whoever serves it, and wait while nobody does.
+    """
+
+    def __init__(
+        self,
+        node: StreamingNode,
+        store: StreamRecords,
+        owner_of: Callable[[str], MapEntry | None],
+        ask: Callable[[GetCommitted], Awaitable[CommittedOffsets]],
+    ) -> None:
+        self._node = node
+        self._records = store
+        self._owner_of = owner_of
+        self._ask = ask
+        self._homes = 0  # how many pchannels are homes; 0: not known yet
+        self._led: dict[str, LedGroupLog] = {}
+        self._watchers: dict[int, Callable[[GroupLog], None]] = {}
+        self._numbers = count()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._unwatch: Callable[[], None] = lambda: None
+
+    def start(self) -> None:
+        """Notice from now on which homes this node leads."""
+        self._tasks[""] = self._node.runtime.spawn(self._begin(), "homes of consumer groups")
+
+    async def close(self) -> None:
+        """Stop that."""
+        self._unwatch()
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def coordinator(self, group: str) -> str:
+        """Name of the node that leads its home. Raises: Refused: LATER."""
+        try:
+            homes = self._homes or await self._find_homes()
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        owner = self._owner_of(_pchannel(group, homes)) if homes else None
+        if owner is None:
+            raise Refused(Reason.LATER, NOBODY.format(group))
+        return owner.node
+
+    async def committed(self, group: str) -> Mapping[int, Committed]:
+        """What it has committed, by vcid, wherever its home is. Raises: Refused: LATER."""
+        try:
+            homes = self._homes or await self._find_homes()
+            if not homes:
+                raise Refused(Reason.LATER, NOBODY.format(group))
+            found = await self._ask(GetCommitted(pchannel=_pchannel(group, homes), group=group))
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        return {
+            one.vcid: Committed(
+                offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata
+            )
+            for one in found.offsets
+        }
+
+    def log_of(self, group: str) -> LedGroupLog:
+        """Its home, if this node leads it. Raises: Refused: NOT_LEADER."""
+        self._look()
+        led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
+        if led is None or led.life.refusal is not None:
+            raise Refused(Reason.NOT_LEADER, f"the home of group {group!r} is not led here")
+        return led
+
+    def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
+        """Call it for each home that this node leads, now and later. Returns: how to stop that."""
+        number = next(self._numbers)
+        self._watchers[number] = on_led
+        for led in list(self._led.values()):
+            on_led(led)
+        return lambda: self._watchers.pop(number, None) and None
+
+    # --- inside ---
+
+    async def _begin(self) -> None:
+        runtime = self._node.runtime
+        for attempt in count(1):
+            try:
+                if await self._find_homes():
+                    break
+            except WoodpeckerError:
+                pass  # the store is away
+            await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
+        self._unwatch = self._node.watch(self._look)
+        self._look()
+
+    async def _find_homes(self) -> int:
+        """How many pchannels are homes: those there are when it is first asked, for ever [C35]. Raises: WoodpeckerError."""
+
+        def decide(found: Counters | None) -> Counters:
+            found = found or Counters()
+            return replace(found, homes=found.homes or found.pchannels)
+
+        seen = await self._records.load(COUNTERS)
+        if seen.record is None or not seen.record.pchannels:
+            return 0  # nobody has coordinated yet
+        record = seen.record
+        if not record.homes:
+            record = (await self._records.change(COUNTERS, decide, seen=seen)).record
+        self._homes = record.homes
+        return self._homes
+
+    def _look(self) -> None:
+        """Take up the homes that are led since the last look."""
+        for name, life in self._lives():
+            if name in self._led and self._led[name].life is life:
+                continue
+            led = self._led[name] = LedGroupLog(life)
+            old = self._tasks.pop(name, None)
+            if old is not None:
+                old.cancel()
+            self._tasks[name] = life.runtime.spawn(led.look_after(), f"groups in {name}")
+            for on_led in list(self._watchers.values()):
+                on_led(led)
+
+    def _lives(self) -> Iterator[tuple[str, Life]]:
+        for number in range(self._homes):
+            owner = self._node.owners.get(f"p{number}")
+            if owner is not None and owner.serving is not None and owner.serving.refusal is None:
+                yield owner.name, owner.serving
+
+
+def _pchannel(group: str, homes: int) -> str:
+    return f"p{home_of(group, homes)}"
+
+
+def _parts(
+    offsets: Sequence[tuple[int, Committed]],
+) -> Iterator[tuple[tuple[int, Committed], ...]]:
+    """What one record has room for, again and again."""
+    part: list[tuple[int, Committed]] = []
+    size = 0
+    for vcid, one in offsets:
+        cost = OFFSET_BYTES + len(one.metadata.encode())
+        if part and size + cost > COLUMN_ROOM_BYTES:
+            yield tuple(part)
+            part, size = [], 0
+        part.append((vcid, one))
+        size += cost
+    yield tuple(part)

@@ -1,0 +1,139 @@
+"""Partitions by name, as far as this node leads them: ``kafka.ports.Partitions``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.kafka.backend.appender import Producing
+from woodpecker.kafka.backend.backfill import count_older
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.backend.refusals import refused, refused_by
+from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core import records, refusals
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.service import StreamingNode
+
+MOST_KNOWN = 100_000
+
+
+class _Led:
+    """What was opened of one life."""
+
+    def __init__(self, life: Life) -> None:
+        self.life = life
+        self.producing = Producing(life)
+        self.partitions: dict[int, LedPartition] = {}
+        self.topics: dict[str, tuple[VchannelRecord, int]] = {}  # and the tail when each was read
+        life.runtime.spawn(self._watch(), f"Kafka's readers of {life.name}")
+        self._older = life.runtime.spawn(count_older(life), f"older offsets of {life.name}")
+
+    async def _watch(self) -> None:
+        await self.life.ended.wait()
+        self._older.cancel()
+        for partition in self.partitions.values():
+            partition.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _Known:
+    vcid: int
+    pchannel: str
+    epoch: int
+
+
+class LedPartitions:
+    """See the module. One event loop."""
+
+    def __init__(self, node: StreamingNode, store: StreamRecords) -> None:
+        self._node = node
+        self._records = store
+        self._known: dict[tuple[str, int], _Known] = {}
+        self._led: dict[str, _Led] = {}
+
+    async def open(self, topic: str, index: int) -> LedPartition:
+        """The partition, if this node leads it. Raises: Refused."""
+        known = self._known.get((topic, index))
+        if known is not None:
+            found = self._find(known)
+            if found is not None and found.is_configured:
+                return found
+        try:
+            record = await self._record(topic, index)
+            known = _Known(record.vcid, record.pchannel, record.epoch)
+            if len(self._known) >= MOST_KNOWN:
+                self._known.clear()
+            self._known[topic, index] = known
+            partition = self._find(known) or await self._made(known)
+            await self._configure(partition, topic, self._led[known.pchannel])
+            return partition
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+
+    async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
+        """Give a partition the settings of its topic. Raises: Refused: GONE. Unavailable."""
+        fold = led.life.line.fold
+        # Counting first means that a change during the read leads to another read.
+        announced = led.life.reconfigured.get(partition.vcid, 0)
+        record, read_at = led.topics.get(topic, (None, 0))
+        # Partitions share one read, unless it may be older than the partition or its last change.
+        if record is None or announced or read_at <= fold.vchannels[partition.vcid].seq:
+            read_at = fold.next_seq
+            record = await self._record(topic, 0)
+            if len(led.topics) >= MOST_KNOWN:
+                led.topics.clear()
+            led.topics[topic] = record, read_at
+        partition.configure(record, announced)
+
+    def _find(self, known: _Known) -> LedPartition | None:
+        """Without a wait; None: it has to be looked for."""
+        led = self._led.get(known.pchannel)
+        if led is None or led.life.refusal is not None:
+            return None
+        if not _is_there(led.life, known.vcid):
+            deleted = led.partitions.pop(known.vcid, None)
+            if deleted is not None:
+                deleted.close()
+            return None
+        return led.partitions.get(known.vcid)
+
+    async def _record(self, topic: str, index: int) -> VchannelRecord:
+        """By its record, not by a cache. Raises: Refused: GONE, BAD_NAME."""
+        name = records.partition_name(topic, index)
+        try:
+            key = VCHANNELS.key(name)
+        except InvalidRequest as error:
+            raise Refused(Reason.BAD_NAME, str(error)) from error
+        record = (await self._records.load(key)).record
+        # A channel of its own may be named like a partition, and permissions were checked for the topic.
+        is_other = record is not None and index != 0 and record.topic != topic
+        if record is None or record.state is not records.Life.ACTIVE or is_other:
+            raise Refused(Reason.GONE, f"there is no partition {index} of topic {topic!r}")
+        return record
+
+    async def _made(self, known: _Known) -> LedPartition:
+        """Raises: refusals.Refused: MOVED; LATER: the log does not know the channel, or nobody counts offsets yet."""
+        life = self._node.life_of(known.pchannel)
+        if life.line.fold.counted_from < 0:
+            await life.follow_level()
+        if not _is_there(life, known.vcid):
+            await life.prove()
+            text = f"channel {known.vcid} is not served here now: ask again"
+            raise refusals.Refused(Refusal(kind=refusals.Class.LATER, message=text))
+        led = self._led.get(known.pchannel)
+        if led is None or led.life is not life:
+            led = self._led[known.pchannel] = _Led(life)
+        if known.vcid not in led.partitions:
+            led.partitions[known.vcid] = LedPartition(life, known.vcid, led.producing, known.epoch)
+        return led.partitions[known.vcid]
+
+
+def _is_there(life: Life, vcid: int) -> bool:
+    fold = life.line.fold
+    return vcid in fold.vchannels and vcid in fold.offsets

@@ -1,0 +1,24 @@
+"""Messages of our own producers as Kafka's clients read them: uncompressed record batches, cut anyhow.
+
+Clients drop what lies below the offset they asked for, so any cut is right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.unpacking import TYPE_HEADER
+
+
+def batch_of(messages: Messages, *, offset: int, ticks: Sequence[int], leader_epoch: int) -> bytes:
+    """Their batch. ``ticks``: one for each, microseconds. Raises: Corrupt: the extra is not installed."""
+    records = []
+    for index, payload in enumerate(messages.payloads):
+        headers = messages.properties[index] if messages.properties else ()
+        if messages.types and messages.types[index]:
+            headers = (*headers, (TYPE_HEADER, messages.types[index].encode()))
+        key = messages.keys[index] if messages.keys else b""
+        records.append(Record(index, ticks[index] // 1000, key or None, payload, headers))
+    return pack(records, base_offset=offset, leader_epoch=leader_epoch)

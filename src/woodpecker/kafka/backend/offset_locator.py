@@ -1,0 +1,97 @@
+"""Where the offsets of one channel lie in the log, and which one is the first that is kept."""
+
+from __future__ import annotations
+
+from woodpecker.kafka.backend.fetcher import Fetching
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.marks import Place
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.read.starts import kept_from
+
+LOOK_MS = 10_000.0  # age moves the start by so much at least
+
+
+class Places:
+    """See the module. One event loop.
+
+    Attributes:
+        ignores_age: the topic is compacted, so an age that is still in the log hides nothing [C37].
+    """
+
+    def __init__(self, life: Life, vcid: int, fetching: Fetching) -> None:
+        self.ignores_age = False
+        self._life = life
+        self._vcid = vcid
+        self._fetching = fetching
+        self._start = (-1, 0)  # seq, and the offset of the first message there
+        self._aged = 0  # seq below which all is too old
+        self._aged_ms = -LOOK_MS
+
+    async def start(self, wanted: int = 0) -> int:
+        """Log start: the first offset that log, trims and the channel's own age leave.
+
+        Args:
+            wanted: an offset that is asked for. Older messages may not be counted yet, and do not matter then.
+        Raises: Refused: GONE; LATER: that first offset is not known yet. OutOfRange.
+        """
+        fold = self._life.line.fold
+        channel, offsets = fold.vchannels.get(self._vcid), fold.offsets.get(self._vcid)
+        if channel is None or offsets is None:
+            raise Refused(gone(self._vcid))
+        if channel.retention_age_s is not None and not self.ignores_age:
+            await self._look_at_age()
+        elif self._aged:
+            # What the age has hidden is shown again, so the cached start is too late.
+            self._start, self._aged, self._aged_ms = (-1, 0), 0, -LOOK_MS
+        seq = max(self._life.earliest, channel.trim_before, self._aged)
+        if seq <= channel.seq >= fold.counted_from:
+            return offsets.start
+        seq = max(seq, channel.seq)
+        if self._start[0] != seq:
+            if seq < fold.counted_from and not await self._life.index.knows_older():
+                return _not_counted(wanted, fold.counted_from - channel.seq)
+            self._start = seq, await self._first_from(seq)
+        return max(offsets.start, self._start[1])
+
+    async def of_offset(self, offset: int) -> Place:
+        """From which on an offset that is kept is found."""
+        return await self._kept(await self._life.index.place_of_offset(self._vcid, offset))
+
+    async def of_time(self, time_ms: int) -> Place:
+        """Below which no create time reaches ``time_ms``."""
+        return await self._kept(await self._life.index.place_of_time(self._vcid, time_ms))
+
+    async def seq_of(self, offset: int) -> int:
+        """The seq of the batch that holds the offset, or the tail."""
+        return await self._fetching.seq_of(offset, await self.of_offset(offset))
+
+    async def _first_from(self, seq: int) -> int:
+        """Offset of the first message in a batch that begins at ``seq`` or later; the end, if there is none."""
+        tail = self._life.line.acked, self._fetching.end
+        known = await self._life.index.offset_from(self._vcid, seq, tail)
+        return await self._fetching.first_offset(seq, known)
+
+    async def _kept(self, place: Place) -> Place:
+        """It, or the first one that is kept."""
+        fold = self._life.line.fold
+        floor = max(self._life.earliest, fold.vchannels[self._vcid].seq)
+        if place[0] >= floor:
+            return place
+        if self._start[0] >= floor:
+            return self._start
+        return max(floor, fold.counted_from), 0  # batches say their offsets there
+
+    async def _look_at_age(self) -> None:
+        now_ms = self._life.runtime.monotonic_ms()
+        if now_ms >= self._aged_ms + LOOK_MS:
+            self._aged_ms = now_ms
+            self._aged = await kept_from(self._life, self._life.line.fold.vchannels[self._vcid])
+
+
+def _not_counted(wanted: int, first: int) -> int:
+    """Offsets below ``first`` are not given yet. Raises: Refused."""
+    if wanted >= first:
+        return first
+    text = "the messages from before feature level 2 are being counted: ask again"
+    raise Refused(Refusal(kind=Class.LATER, message=text))

@@ -1,0 +1,206 @@
+"""A partition that this node leads: ``kafka.ports.Partition`` over one channel of one life."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import repeat
+from typing import TypeVar
+
+from woodpecker.codec.kafka_records import read_head, unpack
+from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
+from woodpecker.kafka.backend.appender import Producing
+from woodpecker.kafka.backend.fetcher import Fetching, Found
+from woodpecker.kafka.backend.offset_locator import Places
+from woodpecker.kafka.backend.refusals import refused, refused_by
+from woodpecker.kafka.backend.views import View
+from woodpecker.kafka.ports import (
+    BatchRules,
+    Connection,
+    Fetched,
+    NewBatch,
+    Reason,
+    Refused,
+    StoredBatch,
+    TimedOffset,
+)
+from woodpecker.kafka.topic_settings import batch_rules
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
+from woodpecker.streaming.node.leader import Life
+
+UNBOUNDED_MS = float("inf")
+
+T = TypeVar("T")
+
+
+class LedPartition:
+    """See the module. One event loop.
+
+    Args:
+        epoch_base: is added to the term: leader epochs of a name never fall, though it was deleted in between.
+    """
+
+    def __init__(self, life: Life, vcid: int, producing: Producing, epoch_base: int) -> None:
+        self.vcid = vcid
+        self.leader_epoch = epoch_base + life.term
+        self.rules = BatchRules()
+        self._life = life
+        self._view = View(life, vcid)
+        self._producing = producing
+        self._fetching = Fetching(life, self._view, epoch_base)
+        self._places = Places(life, vcid, self._fetching)
+        self._configured = -1
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether it has the topic's settings, and no change was announced since they were read."""
+        return self._configured == self._life.reconfigured.get(self.vcid, 0)
+
+    def configure(self, topic: VchannelRecord, announced: int) -> None:
+        """Apply the topic's settings, which were read after so many changes were announced."""
+        if announced >= self._configured:
+            self._configured = announced
+            self.rules = batch_rules(active_settings(topic.attributes))
+            self._places.ignores_age = is_compact_only(topic.attributes)
+
+    @property
+    def end(self) -> int:
+        """The end of what is acknowledged, without a proof."""
+        return self._view.end
+
+    def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
+        """Write a batch; its base offset, once it is durable."""
+        # An append time is this node's own, but its wall clock may be ahead of its ticks.
+        ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
+        return self._producing.put(self.vcid, batch, connection, ahead_max_ms)
+
+    def throttle_ms(self) -> int:
+        """How long quotas want the next batch to wait."""
+        return self._life.tools.quotas.throttle_ms(self._life.line.fold, self.vcid)
+
+    def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
+        """Call it when there is more, or this life has ended."""
+        return self._view.watch(on_more)
+
+    def close(self) -> None:
+        """This life has ended, or the channel is deleted: wake all who wait."""
+        self._view.close()
+
+    async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:
+        """Batches from the one that holds ``offset`` on. Raises: Refused."""
+        self._check()
+        try:
+            start = await self._places.start(offset)
+            if not start <= offset <= self._view.end:
+                await self._prove()
+                if not start <= offset <= self._view.end:
+                    raise Refused(
+                        Reason.OUT_OF_RANGE,
+                        f"offset {offset} is not in {start} to {self._view.end}",
+                    )
+            found = Found(next=offset, max_bytes=max_bytes)
+            if not await self._fetching.at_tail(found) and not found.batches:
+                await self._from_log(found, self._life.runtime.monotonic_ms() + wait_ms)
+            self._life.counts.delivered(sum(batch.count for batch in found.batches))
+            if not found.batches:
+                self._life.look_now_and_then()
+        except OutOfRange as error:
+            raise refused(self._life.trimmed(-1, error)) from error
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        return Fetched(batches=found.batches, start=start, end=self._view.end)
+
+    async def _from_log(self, found: Found, until_ms: float) -> None:
+        place = await self._places.of_offset(found.next)
+        place = max(place, self._view.place_of(found.next))
+        place = await self._fetching.from_log(found, place, until_ms)
+        self._view.remember(found.next, place)
+
+    async def start_offset(self) -> int:
+        """The first offset kept. Raises: Refused."""
+        return await self._asked(self._places.start)
+
+    async def end_offset(self) -> int:
+        """The end, proven. Raises: Refused."""
+        self._check()
+        end = self._view.end
+        await self._prove()
+        return end
+
+    async def find_time(self, time_ms: int) -> TimedOffset | None:
+        """The first record with that create time or a later one. Raises: Refused."""
+        return await self._asked(lambda: self._find_time(time_ms))
+
+    async def delete_records(self, before: int) -> int:
+        """Nothing below that offset is shown any more. Raises: Refused."""
+        return await self._asked(lambda: self._delete_records(before))
+
+    # --- inside ---
+
+    async def _asked(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Do it as the leader. Raises: Refused."""
+        self._check()
+        try:
+            return await work()
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+
+    async def _find_time(self, time_ms: int) -> TimedOffset | None:
+        end = self._view.end
+        found = Found(next=await self._places.start(), max_bytes=1)
+        place = await self._places.of_time(time_ms)
+        while found.next < end:
+            found.batches.clear()
+            place = await self._fetching.from_log(found, place, UNBOUNDED_MS)
+            for batch in found.batches:
+                for delta, created_ms in _times_in(batch):
+                    offset = batch.base_offset + delta
+                    if created_ms >= time_ms and offset >= await self._places.start():
+                        return TimedOffset(
+                            offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
+                        )
+            if not found.batches:
+                break
+        await self._life.prove()  # what is that new may be at a newer owner
+        return None
+
+    async def _delete_records(self, before: int) -> int:
+        end = self._view.end
+        await self._life.prove()
+        before = end if before == -1 else before
+        if not 0 <= before <= end:
+            raise Refused(Reason.OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
+        if before <= await self._places.start():
+            return await self._places.start()
+        seq = await self._places.seq_of(before)
+        facts = self._life.line.write_control(Cut(before=seq, offset=before), vcid=self.vcid)
+        await self._life.written(facts)
+        return await self._places.start()
+
+    def _check(self) -> None:
+        if self._life.refusal is not None:
+            raise refused(self._life.refusal)
+
+    async def _prove(self) -> None:
+        """Raises: Refused: NOT_LEADER, LATER."""
+        try:
+            await self._life.prove()
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+
+
+def _times_in(batch: StoredBatch) -> Iterable[tuple[int, int]]:
+    """The offset delta and time of each record."""
+    try:
+        return [(record.offset_delta, record.time_ms) for record in unpack(batch.data)]
+    except Corrupt:
+        # Its producer sent what we cannot open. With the newest time for all, a consumer that
+        # seeks by time may repeat some of its records, but skips none.
+        return zip(range(batch.count), repeat(read_head(batch.data).newest_ms))

@@ -1,0 +1,71 @@
+"""Which function answers which request."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from woodpecker.kafka.api import (
+    acls,
+    commits,
+    configs,
+    fetch,
+    login,
+    membership,
+    offsets,
+    produce,
+    topics,
+)
+from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.wire import acls_api, groups_api, records_api, session_api, topics_api
+from woodpecker.kafka.wire.frames import Request, versions_offered
+
+Answer = Callable[[Tools, Any], Awaitable[object]]
+
+
+_ANSWERS: dict[type[Any], Answer] = {
+    records_api.ProduceRequest: produce.produce,
+    records_api.InitProducerIdRequest: produce.give_producer_id,
+    records_api.FetchRequest: fetch.fetch,
+    records_api.ListOffsetsRequest: offsets.list_offsets,
+    records_api.LeaderEpochRequest: offsets.leader_epochs,
+    records_api.DeleteRecordsRequest: offsets.delete_records,
+    topics_api.MetadataRequest: topics.describe,
+    topics_api.CreateTopicsRequest: topics.create_topics,
+    topics_api.DeleteTopicsRequest: topics.delete_topics,
+    topics_api.CreatePartitionsRequest: topics.create_partitions,
+    topics_api.DescribeConfigsRequest: configs.describe_configs,
+    topics_api.AlterConfigsRequest: configs.alter_configs,
+    topics_api.ChangeConfigsRequest: configs.change_configs,
+    groups_api.FindCoordinatorRequest: membership.find_coordinator,
+    groups_api.JoinGroupRequest: membership.join_group,
+    groups_api.SyncGroupRequest: membership.sync_group,
+    groups_api.HeartbeatRequest: membership.heartbeat,
+    groups_api.LeaveGroupRequest: membership.leave_group,
+    groups_api.OffsetCommitRequest: commits.commit,
+    groups_api.OffsetFetchRequest: commits.fetch,
+    groups_api.OffsetDeleteRequest: commits.delete_offsets,
+    groups_api.ListGroupsRequest: commits.list_groups,
+    groups_api.DescribeGroupsRequest: commits.describe_groups,
+    groups_api.DeleteGroupsRequest: commits.delete_groups,
+    acls_api.DescribeAclsRequest: acls.describe,
+    session_api.SaslHandshakeRequest: login.begin,
+    session_api.SaslAuthenticateRequest: login.authenticate,
+}
+_BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest)
+
+
+async def answer(tools: Tools, request: Request) -> object:
+    """The body of the answer, ``Later`` or ``Silence``. Raises: HangUp."""
+    if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
+        return versions_offered(request)
+    if (
+        tools.session.caller is None
+        and type(request.body) not in _BEFORE
+        and not tools.guard.is_open
+        and not login.by_certificate(tools)
+    ):
+        login.note(tools, "connect to Kafka's port", "", refused="a request came before a login")
+        raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
+    return await _ANSWERS[type(request.body)](tools, request.body)

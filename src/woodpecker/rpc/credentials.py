@@ -1,0 +1,180 @@
+"""How LogStore nodes are reached: the shared secret, TLS files, this machine's zone, ``wp://`` URLs.
+
+Secrets come from a file, which ``WOODPECKER_SECRET_FILE`` may name, or from ``WOODPECKER_SECRET``; never
+from a URL.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from woodpecker.core.text import decode_secret, setting_of
+from woodpecker.errors import InvalidRequest
+from woodpecker.host.home import expanded
+
+PathLike = str | os.PathLike[str]
+
+SECRET, SECRET_FILE, ZONE = "WOODPECKER_SECRET", "WOODPECKER_SECRET_FILE", "WOODPECKER_ZONE"
+KEY, KEY_FILE = "WOODPECKER_KEY", "WOODPECKER_KEY_FILE"
+SCHEME = "wp://"
+ANY_HOST = ("0.0.0.0", "::")  # noqa: S104  compared with, not listened on
+LONGEST_SECRET_BYTES = 4096
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """Checked, but for the contents of the TLS files. ``secret`` empty: the nodes ask for none.
+
+    Attributes:
+        secret_file: where ``secret`` was read, to be read again when it changes.
+        key: ``USER:KEY`` of a user of the streaming service; "": none.
+        key_file: where ``key`` was read.
+        asks_certificates: of a server with ``tls_ca``: it takes only clients with a certificate of that.
+    """
+
+    secret: bytes = field(default=b"", repr=False)
+    secret_file: Path | None = None
+    key: str = field(default="", repr=False)
+    key_file: Path | None = None
+    tls_ca: Path | None = None
+    tls_cert: Path | None = None
+    tls_key: Path | None = None
+    zone: str = ""
+    asks_certificates: bool = True
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether connections are encrypted."""
+        return self.tls_ca is not None or self.tls_cert is not None
+
+
+def make_access(
+    environ: Mapping[str, str],
+    *,
+    secret: str | bytes | None = None,
+    secret_file: PathLike | None = None,
+    tls_ca: PathLike | None = None,
+    tls_cert: PathLike | None = None,
+    tls_key: PathLike | None = None,
+    zone: str | None = None,
+    key: str | None = None,
+    key_file: PathLike | None = None,
+) -> Access:
+    """Put together what was given and what the environment says.
+
+    Raises: InvalidRequest: a file is missing, a secret empty, two secrets given, half a key pair.
+    """
+    if secret is not None and secret_file is not None:
+        raise InvalidRequest("give secret= or secret_file=, not both")
+    if key is not None and key_file is not None:
+        raise InvalidRequest("give key= or key_file=, not both")
+    if (tls_cert is None) != (tls_key is None):
+        raise InvalidRequest("tls_cert and tls_key belong together: give both, or none")
+    files = {"tls_ca": tls_ca, "tls_cert": tls_cert, "tls_key": tls_key}
+    paths = {name: _file(name, path) for name, path in files.items() if path is not None}
+    if secret is None and secret_file is None:
+        secret, secret_file = _from_environment(environ, SECRET, SECRET_FILE)
+    if key is None and key_file is None:
+        key, key_file = _from_environment(environ, KEY, KEY_FILE)
+    file = None if secret_file is None else _file("secret_file", secret_file)
+    key_path = None if key_file is None else _file("key_file", key_file)
+    return Access(
+        secret=_secret(secret) if file is None else read_secret(file),
+        secret_file=file,
+        key=(key or "").strip() if key_path is None else read_key(key_path),
+        key_file=key_path,
+        tls_ca=paths.get("tls_ca"),
+        tls_cert=paths.get("tls_cert"),
+        tls_key=paths.get("tls_key"),
+        zone=setting_of(environ.get(ZONE, "")) if zone is None else zone,
+    )
+
+
+def _from_environment(
+    environ: Mapping[str, str], name: str, file_name: str
+) -> tuple[str | None, str | None]:
+    """The text, or the file that has it. Raises: InvalidRequest: one is empty."""
+    for one in (file_name, name):
+        if one in environ and not setting_of(environ[one]):
+            raise InvalidRequest(
+                f"{one} is set but empty, which would switch protection off: unset it, or give it a "
+                "value"
+            )
+    if file_name in environ:
+        return None, setting_of(environ[file_name])
+    text = environ.get(name, "")
+    # Quotes may belong to a secret, never to USER:KEY.
+    return (setting_of(text) if name == KEY else text.strip()) or None, None
+
+
+def _secret(given: str | bytes | None) -> bytes:
+    if given is None:
+        return b""
+    return _usable(given.encode() if isinstance(given, str) else given, "secret=")
+
+
+def read_secret(path: Path) -> bytes:
+    """The secret in a file. Raises: InvalidRequest: it is empty, or too long. OSError."""
+    return _usable(decode_secret(path.read_bytes()), f"secret_file={path}")
+
+
+def read_key(path: Path) -> str:
+    """``USER:KEY`` in a file. Raises: InvalidRequest: it is empty. OSError."""
+    return _usable(decode_secret(path.read_bytes()), f"key_file={path}").decode(errors="replace")
+
+
+def _usable(secret: bytes, source: str) -> bytes:
+    if not secret:
+        raise InvalidRequest(f"{source}: the secret is empty")
+    if len(secret) > LONGEST_SECRET_BYTES:
+        raise InvalidRequest(f"{source}: the secret is longer than {LONGEST_SECRET_BYTES} bytes")
+    return secret
+
+
+def _file(name: str, given: PathLike) -> Path:
+    path = expanded(given)
+    try:
+        with path.open("rb"):
+            return path
+    except OSError as error:
+        raise InvalidRequest(f"{name}={path}: {error.strerror}") from None
+
+
+def parse_address(text: str, what: str) -> tuple[str, int]:
+    """``host:port`` or ``[host]:port``. Raises: InvalidRequest."""
+    host, colon, port = text.rpartition(":")
+    host = host.removeprefix("[").removesuffix("]")
+    is_port = port.isascii() and port.isdigit() and int(port) <= 65_535
+    if not colon or not host or "/" in host or not is_port:
+        raise InvalidRequest(f"{what} {text!r}: use HOST:PORT, for instance 127.0.0.1:7300")
+    return host, int(port)
+
+
+def nodes_of(url: str) -> list[str]:
+    """``host:port`` of each node that a ``wp://host:port,host:port`` URL names.
+
+    Raises: InvalidRequest.
+    """
+    # not urlsplit: some versions of it refuse IPv6 addresses in a list
+    place, _, options = url.removeprefix(SCHEME).partition("?")
+    netloc, _, path = place.partition("/")
+    if "@" in place:
+        raise InvalidRequest(
+            f"{SCHEME}: a URL holds no secret: use secret_file= or {SECRET}, not a text before '@'"
+        )
+    if options or path.strip("/") or "#" in place:
+        raise InvalidRequest(
+            f"{SCHEME}{netloc}: only nodes can be named here, {SCHEME}host:port,host:port; give "
+            "options by keyword or by WOODPECKER_*"
+        )
+    addresses = [address for address in netloc.split(",") if address]
+    for address in addresses or [""]:
+        host, _, port = address.rpartition(":")
+        if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
+            raise InvalidRequest(
+                f"{SCHEME}{netloc}: {address!r} is no node: use {SCHEME}host:port,host:port"
+            )
+    return addresses

@@ -1,0 +1,107 @@
+"""The secrets of a cluster and the key of a user as they are now: read again when their files change.
+
+Beside the file with the secret there may be another one, with ``.old`` behind its name: while it is there, its secret
+counts as well. So a secret can change without a stop, machine by machine.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.credentials import Access, read_key, read_secret
+from woodpecker.runtime.runtime import Runtime, SystemRuntime
+
+LOOK_MS = 1_000
+OLD = ".old"
+
+T = TypeVar("T")
+_log = logging.getLogger("woodpecker.access")
+
+
+class Keyring:
+    """See the module. One event loop."""
+
+    def __init__(self, access: Access | None = None, runtime: Runtime | None = None) -> None:
+        access, runtime = access or Access(), runtime or SystemRuntime()
+        self._kept: tuple[bytes, ...] = ()
+        file = access.secret_file
+        files = [] if file is None else [file, file.with_name(file.name + OLD)]
+        secrets: tuple[bytes, ...] = (access.secret,) if access.secret else ()
+        self._secrets = _Read(secrets, files, _secrets_in, runtime)
+        files = [] if access.key_file is None else [access.key_file]
+        self._key = _Read(access.key, files, lambda paths: read_key(paths[0]), runtime)
+
+    @property
+    def given(self) -> tuple[bytes, ...]:
+        """Secrets that people gave, the newest first; none: strangers are let in unless there are users."""
+        return self._secrets.now()
+
+    @property
+    def all(self) -> tuple[bytes, ...]:
+        """Every secret that counts."""
+        return (*self.given, *self._kept)
+
+    @property
+    def key(self) -> str:
+        """``USER:KEY`` of a user; "": none."""
+        return self._key.now()
+
+    def keep(self, secrets: Iterable[str]) -> None:
+        """These are the ones that the cluster made itself and keeps in its store."""
+        self._kept = tuple(secret.encode() for secret in secrets)
+
+
+class _Read(Generic[T]):
+    """What files say; looked at once in ``LOOK_MS``."""
+
+    def __init__(
+        self,
+        value: T,
+        files: Sequence[Path],
+        read: Callable[[Sequence[Path]], T],
+        runtime: Runtime,
+    ) -> None:
+        self._value = value
+        self._files = files
+        self._read = read
+        self._runtime = runtime
+        self._looked_ms = -float(LOOK_MS)
+        self._seen: object = None
+
+    def now(self) -> T:
+        """As last read without a fault."""
+        now_ms = self._runtime.monotonic_ms() if self._files else 0
+        if self._files and now_ms - self._looked_ms >= LOOK_MS:
+            self._looked_ms = now_ms
+            seen = tuple(_state_of(path) for path in self._files)
+            if seen != self._seen:
+                self._look()
+                self._seen = seen
+        return self._value
+
+    def _look(self) -> None:
+        try:
+            self._value = self._read(self._files)
+        except (InvalidRequest, OSError) as error:
+            _log.warning("what %s said goes on: %s", self._files[0], error)
+        else:
+            if self._seen is not None:
+                _log.info("%s was read again", self._files[0])
+
+
+def _secrets_in(files: Sequence[Path]) -> tuple[bytes, ...]:
+    found = [read_secret(files[0])]
+    found += [read_secret(path) for path in files[1:] if path.exists()]
+    return tuple(dict.fromkeys(found))
+
+
+def _state_of(path: Path) -> tuple[int, ...] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_mtime_ns, found.st_size

@@ -1,0 +1,136 @@
+"""What the console looks at: a store, and the streaming service on it, reached only while somebody looks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from prometheus_client import CollectorRegistry
+
+from woodpecker.client.client import Client
+from woodpecker.rpc.credentials import Access
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.server.console.login import Gate, Reception
+from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
+
+CLUSTER_MS = 1_000.0
+IDLE_MS = 30_000.0  # nobody has asked for so long: the service is let go
+
+Reply = TypeVar("Reply")
+Found = TypeVar("Found")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """Where to look.
+
+    Attributes:
+        store: the open store.
+        connect: a client of the service, not open yet. Raises: Unavailable: there is none.
+        has_service: False: pages on a store alone.
+        registry: what this process has counted; None: nothing.
+        gate: who may see what; asked for each time.
+        options: of a command that means the same store: ``--store URL``. ``access``: how its nodes are reached.
+        may_change: whether a person may change something here.
+    """
+
+    store: Callable[[], Awaitable[Client]]
+    connect: Callable[[], Awaitable[StreamingClient]]
+    has_service: bool
+    registry: CollectorRegistry | None
+    gate: Callable[[], Gate]
+    options: tuple[str, ...]
+    access: Access
+    may_change: bool = False
+
+
+class Sight:
+    """See the module. One event loop.
+
+    Attributes:
+        examining: held while the store is tried.
+        reception: looks at who comes.
+    """
+
+    def __init__(self, view: View, runtime: Runtime) -> None:
+        self.view = view
+        self.runtime = runtime
+        self.examining = asyncio.Lock()
+        self.reception = Reception(view.gate, runtime)
+        self._shared: dict[str, tuple[float, asyncio.Task[Any]]] = {}
+        self._client: StreamingClient | None = None
+        self._opening = asyncio.Lock()
+        self._users = 0
+        self._leaving: asyncio.Task[None] | None = None
+
+    async def store(self) -> Client:
+        """The open store."""
+        return await self.view.store()
+
+    @asynccontextmanager
+    async def service(self) -> AsyncIterator[StreamingClient]:
+        """An open client of the service. Raises: Unavailable: there is none."""
+        self._users += 1
+        try:
+            async with self._opening:
+                if self._client is None:
+                    client = await self.view.connect()
+                    self._client = await client.open()
+            yield self._client
+        finally:
+            self._users -= 1
+            if not self._users and self._client is not None:
+                self._leave_later()
+
+    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+        """Ask the coordinator. Raises: as ``calls.ask_coordinator``."""
+        async with self.service() as client:
+            return await ask_coordinator(client.environment, request, what, changes=changes)
+
+    async def shared(
+        self, name: str, for_ms: float, work: Callable[[], Coroutine[Any, Any, Found]]
+    ) -> Found:
+        """What ``work`` has found at most ``for_ms`` ago: it is done once for all who look."""
+        until_ms, task = self._shared.get(name, (0.0, None))
+        now_ms = self.runtime.monotonic_ms()
+        if task is None or now_ms >= until_ms or _has_failed(task):
+            task = self.runtime.spawn(work(), f"look at {name}")
+            self._shared[name] = now_ms + for_ms, task
+        found: Found = await asyncio.shield(task)
+        return found
+
+    async def cluster(self) -> ClusterState:
+        """What the coordinator knows of the service, up to a second ago."""
+        request = DescribeCluster()
+        return await self.shared(
+            "the service", CLUSTER_MS, lambda: self.ask(request, "describe the service")
+        )
+
+    async def close(self) -> None:
+        """Let everything go."""
+        if self._leaving is not None:
+            self._leaving.cancel()
+        client, self._client = self._client, None
+        if client is not None:
+            await client.close()
+
+    def _leave_later(self) -> None:
+        if self._leaving is not None:
+            self._leaving.cancel()
+        self._leaving = self.runtime.spawn(self._leave(), "let the service go when nobody looks")
+
+    async def _leave(self) -> None:
+        await self.runtime.sleep_ms(IDLE_MS)
+        if not self._users:
+            client, self._client = self._client, None
+            if client is not None:
+                await client.close()
+
+
+def _has_failed(task: asyncio.Task[Any]) -> bool:
+    return task.done() and (task.cancelled() or task.exception() is not None)

@@ -1,0 +1,268 @@
+"""Joining a cluster: who lives on this store, and which name is free. The rules are in ``core/joining.py``."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from woodpecker import __version__
+from woodpecker.app.client import cluster_of
+from woodpecker.client.client import Client
+from woodpecker.codec import keys
+from woodpecker.core.joining import (
+    Answer,
+    Manner,
+    Standing,
+    free_name,
+    obstacle,
+    standing,
+)
+from woodpecker.core.membership import Sighting, looked
+from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.metadata.proofs import is_written
+from woodpecker.rpc.credentials import parse_address
+from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.coordinator.context import Refuses
+from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.frames import WatchStatus
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.ports import Dialer
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.streaming.standalone import NAME as ALONE
+from woodpecker.streaming.standalone import settings_for
+from woodpecker.streaming.store_proof import ProvenDialer
+
+ANSWER_S = 2.0
+LOOK_MS = 500.0
+JOURNAL_END_MS = 30_000.0  # a killed member's journal syncs, says goodbye and ends
+CLAIM_MS = 5_000.0  # from the claim of a name until its process serves
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Seat:
+    """A name that was taken. ``claim``: the incarnation on record until its node registers."""
+
+    name: str
+    claim: str
+
+
+def host_id() -> str:
+    """This machine since it was started, and its network: who has the same one shares loopback addresses.
+
+    Members that share the part before the slash share a machine.
+    """
+    with suppress(OSError):
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        return f"{boot}/{Path('/proc/self/ns/net').stat().st_ino}"
+    return "unknown"
+
+
+def manner_of(record: NodeRecord) -> Manner:
+    """How the process of a record takes part."""
+    if record.host:
+        return Manner.MEMBER
+    return Manner.ALONE if record.node == ALONE else Manner.ROLE
+
+
+class Joining:
+    """See the module. One event loop.
+
+    Args:
+        dialer: reaches other processes; stays the caller's.
+        host: as ``host_id``.
+    """
+
+    def __init__(self, store: Client, dialer: Dialer, *, host: str) -> None:
+        env = store.environment
+        self._store = env.catalog.store
+        self._runtime = env.runtime
+        self._records = StreamRecords(self._store, env.runtime)
+        self._journals = NodeRecords(self._store, env.runtime)
+        self._transport = cluster_of(store).transport
+        self._dialer = dialer
+        self._proofs = ProvenDialer(dialer, self._store, env.runtime, "")
+        self._host = host
+        ttl_ms = settings_for(store).session_ttl_ms
+        self._session_ms = float(max(ttl_ms, DEFAULTS.session_ttl_ms))
+
+    async def check(self, me: Manner) -> None:
+        """Raises: Conflict: a process lives beside which this one may not start. Unavailable: ask again."""
+        found = [stored.record for stored in (await self._records.all(NODES)).values()]
+        others = [record for record in found if obstacle(me, manner_of(record))]
+        for record, lives in zip(others, await self._who_lives(others), strict=True):
+            if lives:
+                why = obstacle(me, manner_of(record))
+                raise Conflict(f"{record.node} runs at {record.address}: {why}")
+
+    async def take(self, name: str, address: str) -> Seat:
+        """Take a name for this process; "": the lowest free one.
+
+        Raises: Conflict: a process lives that goes by it. Unavailable, OutcomeUnknown: ask again.
+        """
+        while True:
+            wanted = name or await self._free_name()
+            seen = await self._records.load(NODES.key(wanted))
+            if name:
+                if seen.record is not None and await self._lives(seen.record):
+                    raise _in_use(name, seen.record.address)
+                await self._check_journal(name, seen.record)
+            elif seen.record is not None and await self._may_live(seen.record):
+                continue
+            record = NodeRecord(
+                node=wanted,
+                incarnation=self._runtime.token(),
+                address=address,
+                version=__version__,
+                draining=seen.record is not None and seen.record.draining and seen.record.is_up,
+                frozen=seen.record is not None and seen.record.frozen,
+                host=self._host,
+            )
+            with suppress(Conflict):  # somebody has written since: judge anew
+                await self._records.put(NODES.key(wanted), record, expect=seen.version)
+                return Seat(name=wanted, claim=record.incarnation)
+
+    async def _free_name(self) -> str:
+        """One look at everybody: who is not surely gone keeps his name, and so does each journal."""
+        found = [stored.record for stored in (await self._records.all(NODES)).values()]
+        may_live = await asyncio.gather(*(self._may_live(record) for record in found))
+        taken = {record.node for record, lives in zip(found, may_live, strict=True) if lives}
+        return free_name(taken | {stored.record.node for stored in await self._journals.all()})
+
+    async def _may_live(self, record: NodeRecord) -> bool:
+        answer = await self._ask(record)
+        if self._standing(record, answer, 0.0) is not Standing.GONE:
+            return True
+        if not record.is_up or record.beat:
+            return False
+        # Claimed, not served yet: members are often started at the same time.
+        return await is_written(self._store, NODES.key(record.node).path, self._runtime, CLAIM_MS)
+
+    async def _who_lives(self, records: list[NodeRecord]) -> list[bool]:
+        return list(await asyncio.gather(*(self._lives(record) for record in records)))
+
+    async def _lives(self, record: NodeRecord) -> bool:
+        """Ask until it is sure, for a session at most."""
+        sighting: Sighting | None = None
+        while True:
+            answer = await self._ask(record)
+            seen = await self._records.load(NODES.key(record.node))
+            if seen.record is None or seen.version is None:
+                return False
+            if sighting is not None and sighting.version != seen.version and seen.record.is_up:
+                return True
+            record = seen.record
+            sighting = looked(sighting, seen.version, self._runtime.monotonic_ms())
+            found = self._standing(record, answer, sighting.silent_ms)
+            if found is not Standing.UNSURE:
+                return found is Standing.LIVES
+            await self._runtime.sleep_ms(LOOK_MS)
+
+    def _standing(self, record: NodeRecord, answer: Answer, still_ms: float) -> Standing:
+        return standing(
+            is_up=record.is_up,
+            answer=answer,
+            is_far_loopback=_is_loopback(record.address) and record.host != self._host,
+            still_ms=still_ms,
+            session_ms=max(self._session_ms, record.ttl_ms),
+        )
+
+    async def _ask(self, record: NodeRecord) -> Answer:
+        """Whether the process on record is at its address, and has our store."""
+        if not record.is_up:
+            return Answer.SILENT
+        if (answer := await _knock(record.address)) is not None:
+            return answer
+        endpoint = self._dialer.endpoint(record.address)
+        stream = endpoint.status()
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                await stream.send(WatchStatus(epoch=0))
+                frame = await stream.receive()
+            if frame is None:
+                return Answer.SILENT
+            if (frame.node, frame.incarnation) != (record.node, record.incarnation):
+                return Answer.ANOTHER
+            is_ours = await self._proofs.has_our_store(endpoint)
+            return Answer.ITSELF if is_ours else Answer.ANOTHER
+        except (Refused, TimeoutError, WoodpeckerError):
+            return Answer.SILENT
+        finally:
+            stream.cut()
+
+    async def _check_journal(self, name: str, member: NodeRecord | None) -> None:
+        """A journal may live under the name although no member does. Raises: Conflict.
+
+        That of a killed member is given time to end: it is a process of its own.
+        """
+        until_ms = self._runtime.monotonic_ms() + JOURNAL_END_MS
+        while (found := await self._journal_address(name, member)) is not None:
+            if self._runtime.monotonic_ms() > until_ms:
+                raise _in_use(name, found)
+            await self._runtime.sleep_ms(LOOK_MS)
+
+    async def _journal_address(self, name: str, member: NodeRecord | None) -> str | None:
+        """Where a journal of that name lives; None: nowhere."""
+        seen = await self._journals.load(name)
+        if seen is None or not seen.record.is_up:
+            return None
+        address = seen.record.address
+        is_near = not _is_loopback(address) or (member is not None and member.host == self._host)
+        if await _knock(address) is Answer.REFUSED and is_near:
+            return None
+        with suppress(Unavailable, InvalidRequest):  # InvalidRequest: it has another store
+            link = await self._transport.connect(address, timeout_ms=int(ANSWER_S * 1000))
+            await link.close()
+            if link.welcome.node == name:
+                return address
+        is_alive = await is_written(
+            self._store, keys.node(name), self._runtime, seen.record.dead_after_ms
+        )
+        return address if is_alive else None
+
+
+def _in_use(name: str, address: str) -> Conflict:
+    return Conflict(
+        f"the name {name} is in use: its process runs at {address}; a copied --dir belongs to the original: give "
+        "this one an empty --dir and another --name"
+    )
+
+
+def refusing(mine: str) -> Refuses:
+    """``Refuses`` of a member: a loopback address of others says something only to whoever has one himself."""
+    is_near = _is_loopback(mine)
+
+    async def refuses(address: str) -> bool:
+        if _is_loopback(address) and not is_near:
+            return False
+        return await _knock(address) is Answer.REFUSED
+
+    return refuses
+
+
+async def _knock(address: str) -> Answer | None:
+    """None: somebody listens there."""
+    try:
+        host, port = parse_address(address, "address")
+        async with asyncio.timeout(ANSWER_S):
+            _, writer = await asyncio.open_connection(host, port)
+        writer.close()
+    except ConnectionRefusedError:
+        return Answer.REFUSED
+    except (OSError, TimeoutError, InvalidRequest):
+        return Answer.SILENT
+    return None
+
+
+def _is_loopback(address: str) -> bool:
+    host = address.rpartition(":")[0].removeprefix("[").removesuffix("]")
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:  # a name, the same for all
+        return False

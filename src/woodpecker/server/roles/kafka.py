@@ -1,0 +1,215 @@
+"""The role of a member that serves Kafka's clients, over the channels that its streaming node leads."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import ssl
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
+from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.context import Tools
+from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
+from woodpecker.kafka.session import Session
+from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
+from woodpecker.rpc.tls import lasting_context, server_context
+from woodpecker.server.console.origin_check import is_loopback
+from woodpecker.server.process import Process, is_on
+from woodpecker.server.roles.kafka_brokers import BrokerList
+from woodpecker.streaming.metadata.store import StreamRecords
+
+if TYPE_CHECKING:
+    from woodpecker.server.roles.streaming import StreamingRole
+
+OFF = "off"
+DEFAULT = Listener(host="127.0.0.1", port=9092)
+NO_CERTIFICATES = (
+    "Kafka's clients at %s need neither a certificate nor a login, although other clients need a "
+    "certificate: whoever reaches that address may read and delete everything. Start with "
+    "--kafka-client-certificates on, or add users with `woodpecker user add`"
+)
+
+_log = logging.getLogger("woodpecker.kafka")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KafkaSettings:
+    """What the role is told. ``listeners`` None: ``usual``, if it is free and nobody has to show a secret."""
+
+    listeners: tuple[Listener, ...] | None
+    access: Access
+    auto_create: bool = True
+    asks_certificates: bool = False
+    usual: Listener = DEFAULT
+
+
+def make_kafka_settings(
+    values: Mapping[str, Any], access: Access, *, is_alone: bool
+) -> KafkaSettings | None:
+    """From settings by name, without their table; None: Kafka's clients are not served. Raises: InvalidRequest.
+
+    ``is_alone``: the process is the whole service, and serves them unless told otherwise.
+    """
+    text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
+    asks_certificates = "kafka_client_certificates" in values and is_on(
+        values, "kafka_client_certificates"
+    )
+    if asks_certificates and access.tls_ca is None:
+        raise InvalidRequest(
+            "kafka_client_certificates is on: give --tls-ca, the authority that signs those certificates"
+        )
+    if text == OFF or (text is None and not (is_alone and "kafka" in values)):
+        return None
+    return KafkaSettings(
+        listeners=None if text is None else tuple(map(parse_listener, text.split(","))),
+        access=access,
+        auto_create=auto_create,
+        asks_certificates=asks_certificates,
+    )
+
+
+def near(listen: str) -> Listener:
+    """The usual port on the loopback address where the service listens, else on 127.0.0.1."""
+    host, _ = parse_address(listen, "--host")
+    return replace(DEFAULT, host=host) if is_loopback(host) else DEFAULT
+
+
+class KafkaRole:
+    """See the module; a ``Role``, behind that of the streaming node.
+
+    Attributes:
+        listeners: where it listens, with their real ports; none: it does not.
+    """
+
+    def __init__(self, settings: KafkaSettings, streaming: StreamingRole) -> None:
+        self._settings = settings
+        self._streaming = streaming
+        self._server: KafkaServer | None = None
+        self.listeners: Sequence[Listener] = ()
+
+    async def start(self, process: Process[Any]) -> None:
+        """Listen and serve. Raises: Unavailable: an address is in use. InvalidRequest: the extra is missing."""
+        settings, parts, runtime = self._settings, process.parts, process.runtime
+        if not self._may_serve():
+            await self._streaming.withdraw_from_kafka(process)
+            return
+        make_context = server_context if settings.asks_certificates else _without_certificates
+        server = KafkaServer(runtime, tls=lasting_context(settings.access, make_context))
+        parts.push_async_callback(server.close)
+        try:
+            self.listeners = await server.listen(settings.listeners or (settings.usual,))
+        except Unavailable as error:
+            if settings.listeners is not None:
+                raise
+            _log.warning("Kafka's clients are not served: %s", error)
+            await self._streaming.withdraw_from_kafka(process)
+            return
+        self._server = server
+        member = self._streaming.member
+        assert member is not None
+        assert member.node is not None
+        records = StreamRecords((await process.store()).environment.catalog.store, runtime)
+        env = self._streaming.environment("kafka")
+        env.routing.start()
+        parts.push_async_callback(env.dialer.close)
+        parts.push_async_callback(env.routing.close)
+        brokers = BrokerList(records, env, member.node.node, self._streaming.of_other_stores)
+        await process.patiently(lambda: brokers.register(self._addresses()))
+        brokers.start()
+        parts.push_async_callback(brokers.close)
+        ask = functools.partial(ask_home, env)
+        groups = LedGroups(member.node, records, env.routing.owner, ask)
+        groups.start()
+        parts.push_async_callback(groups.close)
+        coordinator = Coordinator(runtime, groups)
+        coordinator.start()
+        parts.push_async_callback(coordinator.close)
+        await server.serve(
+            Tools(
+                session=Session(listener="", host=""),
+                runtime=runtime,
+                topics=ChannelTopics(env),
+                partitions=LedPartitions(member.node, records),
+                groups=groups,
+                coordinator=coordinator,
+                brokers=brokers,
+                guard=member.guard,
+                auto_create=settings.auto_create,
+            )
+        )
+        _log.info("Kafka's clients are served at %s", self.address)
+        others_ask = settings.access.tls_ca is not None and settings.access.asks_certificates
+        if others_ask and not settings.asks_certificates and member.guard.is_open:
+            _log.warning(NO_CERTIFICATES, self.address)
+
+    def _may_serve(self) -> bool:
+        """By default only where it harms nobody. Raises: InvalidRequest."""
+        is_asked = self._settings.listeners is not None
+        if is_asked and not is_installed():
+            raise InvalidRequest(HOW_TO_GET)
+        if not is_installed():
+            _log.info("Kafka's clients are not served: %s", HOW_TO_GET)
+        else:
+            return True
+        return False
+
+    def _addresses(self) -> list[tuple[str, str, int]]:
+        """What clients are told: by the name of a listener, host and port."""
+        known_by, _ = parse_address(self._streaming.ready.address, "--advertise")
+        told = []
+        for one in self.listeners:
+            host = known_by if one.host in ANY_HOST else one.host
+            told.append((one.name, *(one.told or (host, one.port))))
+        return told
+
+    # --- what it tells ---
+
+    @property
+    def address(self) -> str:
+        """What clients are given as ``bootstrap.servers``; "": they are not served."""
+        told = [(f"[{host}]" if ":" in host else host, port) for _, host, port in self._addresses()]
+        return ",".join(f"{host}:{port}" for host, port in told)
+
+    @property
+    def waits_for(self) -> str:
+        """Nothing: it is ready when the node is."""
+        return ""
+
+    def status(self) -> dict[str, Any]:
+        """Where it listens, and how many clients there are."""
+        if self._server is None:
+            return {}
+        return {"kafka": {"address": self.address, "connections": self._server.connections}}
+
+    def collector(self, status: dict[str, Any]) -> Collector:
+        """Connections."""
+        return _Collector(status.get("kafka", {}).get("connections"))
+
+
+def _without_certificates(access: Access) -> ssl.SSLContext | None:
+    """As for the other ports, but clients are not asked for a certificate: they log in."""
+    context = server_context(access)
+    if context is not None:
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+class _Collector(Collector):
+    def __init__(self, connections: int | None) -> None:
+        self._connections = connections
+
+    def collect(self) -> list[GaugeMetricFamily]:
+        if self._connections is None:
+            return []
+        text = "open connections of Kafka's clients"
+        return [GaugeMetricFamily("woodpecker_kafka_connections", text, self._connections)]

@@ -1,0 +1,145 @@
+"""Which members speak Kafka, and where their clients reach them: one record in the store, and who is there now.
+
+Each member gets its number once. Who asks is answered from memory, and what is older than a few seconds is looked
+at again in the background: clients ask again when an address does not answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.kafka.context import BrokerAddress
+from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.codec.records import KAFKA_BROKERS
+from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.requests import DescribeCluster
+
+FRESH_MS = 5_000
+
+_log = logging.getLogger("woodpecker.kafka")
+
+
+class BrokerList:
+    """See the module; ``kafka.tools.Brokers``. ``register``, then ``start``, and ``close``. One event loop."""
+
+    def __init__(
+        self,
+        records: StreamRecords,
+        env: Environment,
+        node: str,
+        of_other_stores: Callable[[Sequence[str]], Awaitable[set[str]]],
+    ) -> None:
+        self._of_other_stores = of_other_stores
+        self._records = records
+        self._env = env
+        self._node = node
+        self._ears = Ears(records, env.dialer, here="")
+        self._known = KafkaBrokers(cluster="")
+        self._alive = {node}
+        self._has_other_store: dict[str, bool] = {}  # by the incarnation of a member
+        self._looked_ms = float("-inf")
+        self._wanted = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def cluster_id(self) -> str:
+        """The same for all members, for ever."""
+        return self._known.cluster
+
+    async def register(self, addresses: Sequence[tuple[str, str, int]]) -> None:
+        """Tell all members by which (listener, host, port) this one is reached.
+
+        Raises: Unavailable, OutcomeUnknown: the store is away.
+        """
+        token = self._env.runtime.token()
+
+        def decide(before: KafkaBrokers | None) -> KafkaBrokers:
+            known = before or KafkaBrokers(cluster=token)
+            return with_broker(known, self._node, tuple(addresses))
+
+        self._known = (await self._records.change(KAFKA_BROKERS, decide)).record
+
+    def start(self) -> None:
+        """Follow who is there."""
+        self._task = self._env.runtime.spawn(self._follow(), "kafka brokers")
+        self._env.routing.watch(self._wanted.set)
+
+    async def close(self) -> None:
+        """Follow nobody any more."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def all(self, listener: str) -> Sequence[BrokerAddress]:
+        """Those that are there, with their addresses under that name."""
+        if self._env.runtime.monotonic_ms() > self._looked_ms + FRESH_MS:
+            self._wanted.set()
+        return [
+            BrokerAddress(number=broker.number, node=broker.node, host=host, port=port)
+            for broker in self._known.brokers
+            if broker.node in self._alive
+            for name, host, port in broker.addresses
+            if name == listener
+        ]
+
+    async def answers(self, node: str) -> bool:
+        """Whether a member that leads something can be reached at this moment."""
+        if node == self._node:
+            return True
+        entries = self._env.routing.map.entries.values()
+        address = next((entry.address for entry in entries if entry.node == node), "")
+        return bool(address) and (await self._ears.reach(address)).is_there
+
+    async def _follow(self) -> None:
+        while True:
+            await self._wanted.wait()
+            self._wanted.clear()
+            self._looked_ms = self._env.runtime.monotonic_ms()
+            try:
+                await self._look()
+            except WoodpeckerError as error:
+                _log.warning(
+                    "the list of members cannot be read, Kafka's clients get the last one: %s",
+                    error,
+                )
+
+    async def _look(self) -> None:
+        state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")
+        alive = [node for node in state.nodes if node.is_alive and node.node != self._node]
+        # A copy of a store names the original's members, and clients must not be sent there.
+        known = self._has_other_store
+        new = [node.address for node in alive if node.incarnation not in known]
+        others = await self._of_other_stores(new)
+        self._has_other_store = known = {
+            node.incarnation: known.get(node.incarnation, node.address in others) for node in alive
+        }
+        self._alive = {node.node for node in alive if not known[node.incarnation]} | {self._node}
+        self._known = (await self._records.load(KAFKA_BROKERS)).record or self._known
+
+
+async def withdraw(records: StreamRecords, node: str) -> None:
+    """Take back the addresses that an earlier process of this name left. Raises: Unavailable, OutcomeUnknown."""
+    seen = await records.load(KAFKA_BROKERS)
+    known = seen.record
+    if known is not None and any(one.node == node and one.addresses for one in known.brokers):
+        await records.change(
+            KAFKA_BROKERS, lambda now: with_broker(now or known, node, ()), seen=seen
+        )
+
+
+def with_broker(
+    known: KafkaBrokers, node: str, addresses: tuple[tuple[str, str, int], ...]
+) -> KafkaBrokers:
+    """With the addresses of ``node``, under the number that it had, or the next one."""
+    numbers = {broker.node: broker.number for broker in known.brokers}
+    number = numbers.get(node, max(numbers.values(), default=0) + 1)
+    others = [broker for broker in known.brokers if broker.node != node]
+    mine = KafkaBroker(number=number, node=node, addresses=addresses)
+    return replace(known, brokers=tuple(sorted((*others, mine), key=lambda one: one.number)))

@@ -1,0 +1,352 @@
+"""The role of a LogStore node: a journal on a local disk, for open segments of all logs of the store.
+
+Start: the directory, held by this process alone -> the store -> the journal, read under the boot number that
+others have seen -> the record in the metadata store, which ends an older process of this node -> TCP -> the keeper.
+End: the record says that the node leaves -> no more connections -> the keeper stops -> what is queued is synced,
+the journal closed.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from prometheus_client.registry import Collector
+
+import woodpecker
+from woodpecker.app.client import cluster_of
+from woodpecker.app.store.marker import store_at
+from woodpecker.app.store.urls import public_metadata_url, public_store_url
+from woodpecker.client.environment import Environment
+from woodpecker.core.costs import is_billed
+from woodpecker.core.ids import check_name
+from woodpecker.core.membership import Load, NodeState
+from woodpecker.core.node_disk import Progress
+from woodpecker.errors import Conflict, InvalidRequest
+from woodpecker.host.home import expanded
+from woodpecker.logstore.disk_files import DirectoryDisk
+from woodpecker.logstore.maintenance import NodeKeeper
+from woodpecker.logstore.metrics import StatusCollector
+from woodpecker.logstore.node import Node
+from woodpecker.logstore.replay import disk_boot
+from woodpecker.logstore.settings import NodeSettings
+from woodpecker.metadata.base import MetadataStore
+from woodpecker.metadata.node_session import NodeSession
+from woodpecker.rpc.credentials import ANY_HOST, SCHEME, Access, make_access, parse_address
+from woodpecker.rpc.settings import WireSettings
+from woodpecker.rpc.tcp import bind
+from woodpecker.rpc.tcp_server import TcpServer
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.server.console.origin_check import is_loopback
+from woodpecker.server.process import Process, ProcessBase
+from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.features import ANNOUNCED
+from woodpecker.streaming.metadata.store import StreamRecords
+
+MAX_FENCES = 100  # told of one by one
+
+_NEEDED = {
+    "node": "the name of this node, for ever",
+    "dir": "where its journal lies, on a local disk",
+    "store": "the bucket or directory that it seals into",
+}
+
+_log = logging.getLogger("woodpecker.logstore")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceSettings:
+    """What ``logstore serve`` is told, checked. ``node``: without what only the store knows.
+
+    ``pages``: where others find its HTTP pages; "": where it serves them.
+    """
+
+    node: NodeSettings
+    directory: Path
+    listen: tuple[str, int]
+    advertise: str | None
+    http: tuple[str, int] | None
+    store: str
+    metadata: str | None
+    group: str
+    access: Access
+    pages: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ready:
+    """The ready line."""
+
+    node: str
+    incarnation: str
+    boot: int
+    address: str
+    http: str
+    store: str
+    pid: int
+
+
+def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> ServiceSettings:
+    """From settings by name, without their table. Raises: InvalidRequest: missing, wrong, contradictory."""
+    for name, what in _NEEDED.items():
+        if not values[name]:
+            raise InvalidRequest(f"--{name} is missing: {what}")
+    store = str(values["store"])
+    if store.startswith((SCHEME, "memory://")):
+        raise InvalidRequest(
+            f"--store {store.partition('//')[0]}//: a node needs the store itself, a bucket or directory"
+        )
+    listen = parse_address(str(values["listen"]), "--listen")
+    advertise = values["advertise"]
+    if advertise is not None:
+        parse_address(str(advertise), "--advertise")
+    elif listen[0] in ANY_HOST:
+        raise InvalidRequest(
+            f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
+            "where clients and other nodes reach this one"
+        )
+    return ServiceSettings(
+        node=_node_settings(values),
+        directory=expanded(str(values["dir"])).absolute(),
+        listen=listen,
+        advertise=advertise,
+        http=None if values["http"] is None else parse_address(str(values["http"]), "--http"),
+        store=store,
+        metadata=values["metadata"],
+        group=values["group"] or "",
+        access=make_access(
+            environ,
+            **{
+                name: values[name]
+                for name in ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
+            },
+        ),
+        pages=values.get("pages", ""),
+    )
+
+
+def _node_settings(values: Mapping[str, Any]) -> NodeSettings:
+    return NodeSettings(
+        node=check_name(str(values["node"]), "node"),
+        file_bytes=values["journal_file_bytes"],
+        journal_max_bytes=values["journal_max_bytes"],
+        keep_free_bytes=values["keep_free_bytes"],
+        soft_full=values["soft_full_percent"] / 100,
+        hard_full=values["hard_full_percent"] / 100,
+        queue_max_bytes=values["queue_max_bytes"],
+        cache_bytes=values["cache_bytes"],
+        zone=values["zone"] or "",
+    )
+
+
+async def knows_slow_beats(store: MetadataStore, runtime: Runtime) -> bool:
+    """Whether nobody is left on this store who takes a node for dead that beats every ten seconds."""
+    found = (await StreamRecords(store, runtime).load(FEATURES)).record
+    return found is not None and found.level >= ANNOUNCED
+
+
+class LogStoreRole:
+    """See the module; a ``Role``."""
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        self._settings = settings
+        self._ready: Ready | None = None
+        self._node: Node | None = None
+        self._keeper: NodeKeeper | None = None
+        self._session: NodeSession | None = None
+        self._server: TcpServer | None = None
+
+    async def start(self, process: Process[Any]) -> None:
+        """Everything up to the point where the node can be used.
+
+        Raises: InvalidRequest: a setting, or a store that cannot be; the disk is another node's.
+        Unavailable: the directory or an address is in use. Conflict: another process
+        lives as this node. Corrupt: the disk cannot be understood.
+        """
+        settings, parts = self._settings, process.parts
+        disk = DirectoryDisk(settings.directory)
+        parts.push_async_callback(disk.close)
+        env = (await process.store()).environment
+        session = self._new_session(env, process)
+        boot = await disk_boot(disk)
+        boot_seen = await process.patiently(lambda: session.look(boot))
+        node = await self._open_node(disk, env, boot_seen, session.progress, process)
+        self._keeper = keeper = NodeKeeper(env, node, cluster_of(await process.store()).directory)
+        node.attach(keeper)
+        parts.push_async_callback(keeper.stop)
+        self._server = server = await self._bind(node, process)
+        parts.push_async_callback(server.close)
+        address = settings.advertise or server.address
+        parts.push_async_callback(session.stop)
+        await process.patiently(
+            lambda: session.register(
+                boot=node.boot,
+                incarnation=node.identity.incarnation,
+                past=sorted(node.identity.past),
+                address=address,
+                http=settings.pages or process.http,
+                zone=settings.access.zone,
+                group=settings.group,
+                version=woodpecker.__version__,
+            )
+        )
+        server.listen()  # not before: another process may have taken the record of this node
+        self._session = session
+        session.start()
+        keeper.start()
+        self._ready = Ready(
+            node=node.identity.node,
+            incarnation=node.identity.incarnation,
+            boot=node.boot,
+            address=address,
+            http=process.http,
+            store=env.url,
+            pid=os.getpid(),
+        )
+        _log.info(
+            "node %s, boot %d, serves %s at %s", node.identity.node, node.boot, env.url, address
+        )
+
+    # --- parts ---
+
+    def _new_session(self, env: Environment, process: Process[Any]) -> NodeSession:
+        def report() -> Load:
+            return Load() if self._keeper is None else self._keeper.report()
+
+        def on_state(state: NodeState) -> None:
+            assert self._keeper is not None, "registered after it was made"
+            self._keeper.on_state(state)
+
+        def on_lost(why: str) -> None:
+            process.fail(Conflict(f"node {self._settings.node.node} stops: {why}"))
+
+        return NodeSession(
+            env.catalog.store,
+            process.runtime,
+            self._settings.node.node,
+            report=report,
+            on_state=on_state,
+            on_lost=on_lost,
+            may_slow=(lambda: knows_slow_beats(env.catalog.store, process.runtime))
+            if is_billed(env.catalog.store.url)
+            else None,
+        )
+
+    async def _open_node(
+        self,
+        disk: DirectoryDisk,
+        env: Environment,
+        boot_seen: int,
+        progress: Progress,
+        process: Process[Any],
+    ) -> Node:
+        store_id = await process.patiently(lambda: store_at(env.places.objects("")))
+        settings = replace(
+            self._settings.node,
+            store_id=store_id or "",
+            storage_url=public_store_url(self._settings.store),
+            metadata_url=public_metadata_url(self._settings.metadata),
+        )
+        node = self._node = await Node.open(
+            disk,
+            process.runtime,
+            settings=settings,
+            boot_seen=boot_seen,
+            progress=progress,
+            observer=process.observer,
+        )
+
+        async def close() -> None:
+            await node.close(clean=process.error is None)
+
+        async def watch() -> None:
+            await node.wait_stopped()
+            if node.failure is not None:
+                process.fail(node.failure)
+
+        process.parts.push_async_callback(close)
+        watching = process.runtime.spawn(watch(), "watch the node")
+        process.parts.callback(watching.cancel)
+        return node
+
+    async def _bind(self, node: Node, process: Process[Any]) -> TcpServer:
+        """Blocks that fit into no journal file are refused before they are received."""
+        host, port = self._settings.listen
+        most = min(WireSettings().max_payload_bytes, self._settings.node.max_block_bytes)
+        wire = WireSettings(max_payload_bytes=most)
+        if not self._settings.access.secret and not is_loopback(host):
+            _log.warning(
+                "whoever reaches this node may read and write every log: give --secret-file"
+            )
+        return await bind(node, host, port, process.runtime, self._settings.access, wire)
+
+    # --- what it tells ---
+
+    @property
+    def ready(self) -> Ready:
+        """The facts of the ready line."""
+        assert self._ready is not None, "start it first"
+        return self._ready
+
+    @property
+    def waits_for(self) -> str:
+        """It is ready as soon as it serves."""
+        return ""
+
+    def status(self) -> dict[str, Any]:
+        """The node's own, and what only its process knows."""
+        session, server = self._session, self._server
+        return {
+            "node": self._settings.node.node,
+            "zone": self._settings.access.zone,
+            "group": self._settings.group,
+            "address": None if session is None else session.record.address,
+            "state": None if session is None else session.record.state,
+            "beat_age_ms": None if session is None else round(session.beat_age_ms),
+            "connections": 0 if server is None else server.connections,
+            "unanswered_bytes": 0 if server is None else server.unanswered_bytes,
+            **({} if self._node is None else _with_lag(self._node)),
+        }
+
+    def collector(self, status: dict[str, Any]) -> Collector:
+        """All of its metrics are in the status."""
+        return StatusCollector(status)
+
+
+class Service(Process[Ready]):
+    """``woodpecker logstore serve``: a node alone in its process."""
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        role = LogStoreRole(settings)
+        base = ProcessBase(
+            area="logstore",
+            title=f"node {settings.node.node}",
+            store=settings.store,
+            metadata=settings.metadata,
+            http=settings.http,
+            access=settings.access,
+        )
+        super().__init__(base, [role], lambda: role.ready)
+
+
+def _with_lag(node: Node) -> dict[str, Any]:
+    """The node's status; for each log how far its newest copy is behind, and which copies are fenced, why."""
+    status = node.status()
+    for log in status["largest_logs"]:
+        log["lag_blocks"] = max(0, log["newest"]["lac"] - log["newest"]["synced"])
+    fenced = ((copy, fence) for copy in node.copies.all() if (fence := copy.replica.fence))
+    status["fences"] = [
+        {
+            "log": copy.log.name,
+            "segment_id": copy.segment_id,
+            "epoch": fence.epoch,
+            "reason": fence.reason,
+        }
+        for copy, fence in islice(fenced, MAX_FENCES)
+    ]
+    return status

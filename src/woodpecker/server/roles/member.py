@@ -1,0 +1,251 @@
+"""A member of a cluster: the same program on each machine (``woodpecker up --advertise``).
+
+It serves channels, stands for coordinator and, with a directory, keeps a journal in a child process.
+Start: its name, then channels, then the journal. End: channels are handed over, goodbye, then the journal, which they
+need for their last records.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+from prometheus_client import CollectorRegistry
+from prometheus_client.registry import Collector
+
+from woodpecker.app.streaming import make_dialer
+from woodpecker.codec import records
+from woodpecker.core.joining import Manner
+from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.server import Listener
+from woodpecker.logstore.replay import IDENTITY
+from woodpecker.rpc.credentials import ANY_HOST, parse_address
+from woodpecker.server import process
+from woodpecker.server.exposition import joined
+from woodpecker.server.http import Page, Site
+from woodpecker.server.memory import available_bytes, journal_within
+from woodpecker.server.process import METRICS_TYPE, ProcessBase, Role
+from woodpecker.server.roles.joining import Joining, host_id
+from woodpecker.server.roles.journal_child import JournalChild
+from woodpecker.server.roles.kafka import DEFAULT, KafkaRole
+from woodpecker.server.roles.streaming import (
+    ProcessSettings,
+    Ready,
+    StreamingRole,
+    console_of,
+    keyring_of,
+)
+from woodpecker.storage.url import parse_store_url
+from woodpecker.streaming.settings import DEFAULTS
+
+AUTO = "auto"
+LOST = "another process has taken its name; was its --dir copied, or a machine restored from a snapshot?"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberSettings:
+    """What a member is told, checked.
+
+    Attributes:
+        serving: of its channels and its coordinator, without its name.
+        name: "": what ``directory`` remembers, or the lowest free one.
+        directory: of its journal; None: it keeps none.
+        journal: settings of the journal's node, by name, without those that are found out.
+        journal_port: where others reach it, at the same host as the member.
+    """
+
+    serving: ProcessSettings
+    name: str
+    directory: Path | None
+    journal: Mapping[str, Any]
+    journal_port: int
+
+
+def advertised_host(given: str, store: str) -> str:
+    """``auto`` as the address from which this machine reaches its store. Raises: InvalidRequest."""
+    if given != AUTO:
+        parse_address(f"{given}:1", "--advertise")
+        return given
+    settings = parse_store_url(store) if "://" in store else None
+    if settings is None or settings.scheme == "file":
+        raise InvalidRequest(
+            "--advertise auto asks which way leads to a bucket; on a directory give the address at which "
+            "other machines reach this one"
+        )
+    place = urlsplit(settings.endpoint)
+    port = place.port or (80 if place.scheme == "http" else 443)
+    # Nothing is sent: the system only picks a way. Without an endpoint it is the one to the internet.
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect((place.hostname or "192.0.2.1", port))
+        except OSError as error:
+            raise InvalidRequest(
+                f"--advertise auto: no way leads to the store ({error}): give this machine's address"
+            ) from error
+        found: str = probe.getsockname()[0]
+        return found
+
+
+def listening_host(advertised: str) -> str:
+    """The advertised address if this machine has it, else all of them."""
+    is_v6 = ":" in advertised
+    family = socket.AF_INET6 if is_v6 else socket.AF_INET
+    try:
+        with socket.create_server((advertised.strip("[]"), 0), family=family):
+            return advertised
+    except OSError:
+        return f"[{ANY_HOST[1]}]" if is_v6 else ANY_HOST[0]
+
+
+def remembered_name(directory: Path) -> str:
+    """The name of the node whose journal lies there; "": none. Raises: InvalidRequest, Corrupt."""
+    path = directory / IDENTITY
+    try:
+        data = path.read_bytes()
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise InvalidRequest(f"--dir {directory} cannot be read: {error}") from error
+    return records.decode_disk(data, where=str(path)).node
+
+
+class JoiningRole:
+    """Finds the process its name, before it serves. A ``Role``; then come the streaming one and the journal's."""
+
+    def __init__(self, settings: MemberSettings, streaming: StreamingRole) -> None:
+        self._settings = settings
+        self._streaming = streaming
+        self.journal: JournalChild | None = None
+
+    async def start(self, process: process.Process[Any]) -> None:
+        """Join. Raises: Conflict: who lives here forbids it. InvalidRequest: the directory is another member's."""
+        settings, serving = self._settings, self._settings.serving
+        remembered = "" if settings.directory is None else remembered_name(settings.directory)
+        if settings.name and remembered and settings.name != remembered:
+            raise InvalidRequest(
+                f"--dir {settings.directory} is that of {remembered}, not of {settings.name}: leave --name out"
+            )
+        store = await process.store()
+        keyring = await keyring_of(process, serving.access)
+        dialer = make_dialer(process.runtime, serving.access, keyring)
+        try:
+            joining = Joining(store, dialer, host=host_id())
+            await process.patiently(lambda: joining.check(Manner.MEMBER))
+            wanted, address = settings.name or remembered, str(serving.advertise)
+            seat = await process.patiently(lambda: joining.take(wanted, address))
+        finally:
+            await dialer.close()
+        self._streaming.be(replace(serving.roles, node=seat.name, host=host_id(), claim=seat.claim))
+        if settings.directory is not None:
+            self.journal = JournalChild(self._journal_values(seat.name, process), process.runtime)
+            process.parts.push_async_callback(self.journal.close)
+
+    def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
+        settings = self._settings
+        listen, _ = parse_address(settings.serving.listen, "--host")
+        host, _ = parse_address(str(settings.serving.advertise), "--advertise")
+        stream = settings.serving.stream or DEFAULTS
+        return {
+            **journal_within(settings.journal, available_bytes(), stream.pchannels),
+            "node": name,
+            "dir": str(settings.directory),
+            "listen": f"{listen}:{settings.journal_port}",
+            "advertise": f"{host}:{settings.journal_port}",
+            "http": "127.0.0.1:0",
+            "pages": process.http,
+        }
+
+    waits_for = ""
+
+    def status(self) -> dict[str, Any]:
+        """Nothing of its own."""
+        return {}
+
+    def collector(self, status: dict[str, Any]) -> Collector:
+        """Nothing of its own."""
+        return CollectorRegistry()
+
+
+class JournalRole:
+    """The journal, if there is one; a ``Role``. Its pages are those of its process."""
+
+    def __init__(self, joining: JoiningRole) -> None:
+        self._joining = joining
+
+    async def start(self, process: process.Process[Any]) -> None:
+        """Raises: Unavailable: it cannot start."""
+        if self._joining.journal is not None:
+            await self._joining.journal.start()
+
+    @property
+    def waits_for(self) -> str:
+        """Why the journal serves nobody."""
+        journal = self._joining.journal
+        return "" if journal is None else journal.waits_for
+
+    status = JoiningRole.status
+    collector = JoiningRole.collector
+
+
+class Process(process.Process[Ready]):
+    """``woodpecker up --advertise``. Its pages tell of the journal too, whose process has none for others."""
+
+    def __init__(self, settings: MemberSettings) -> None:
+        serving = settings.serving
+        base = ProcessBase(
+            area="streaming",
+            title=settings.name or "this member",
+            store=serving.store,
+            metadata=serving.metadata,
+            http=serving.http,
+            access=serving.access,
+        )
+        self._streaming = streaming = StreamingRole(serving)
+        self._joining = joining = JoiningRole(settings, streaming)
+        roles: list[Role] = [joining, streaming]
+        kafka = None
+        if serving.kafka is not None:
+            usual = Listener(host=parse_address(serving.listen, "--host")[0], port=DEFAULT.port)
+            kafka = KafkaRole(replace(serving.kafka, usual=usual), streaming)
+            # Before the journal, which takes longer: others name this member to clients as soon as it takes part.
+            roles.append(kafka)
+        roles.append(JournalRole(joining))
+
+        def ready() -> Ready:
+            told = "" if kafka is None else kafka.address
+            return replace(streaming.ready, role="member", kafka=told)
+
+        super().__init__(base, roles, ready)
+
+    def _site(self) -> Site:
+        return console_of(self, self._streaming)
+
+    def _status_page(self) -> Callable[[], Page]:
+        status, journal = self.status(), self._joining.journal
+
+        def make() -> Page:
+            page = None if journal is None else journal.page("/status")
+            found = status if page is None else {**status, "journal": msgspec.json.decode(page)}
+            text = msgspec.json.format(msgspec.json.encode(found), indent=2) + b"\n"
+            return Page(body=text, content_type="application/json")
+
+        return make
+
+    def _metrics_page(self) -> Callable[[], Page]:
+        make_own, journal = super()._metrics_page(), self._joining.journal
+
+        def make() -> Page:
+            page = None if journal is None else journal.page("/metrics")
+            own = make_own()
+            return (
+                own
+                if page is None
+                else Page(body=joined(own.body, page), content_type=METRICS_TYPE)
+            )
+
+        return make

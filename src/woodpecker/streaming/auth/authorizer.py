@@ -1,0 +1,431 @@
+"""Who asks, and whether he may: one object for all ways into a process of the service.
+
+What decides is ``core/access.py``; the rules lie in the store (``streaming/metadata/access.py``) and are read again every
+few seconds. While the store is away the last ones go on. Somebody is known by a proof in the headers of his call
+(``core/passes.py``), by SCRAM, by his key itself where nobody can listen, or by his certificate.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import shlex
+from base64 import b64decode
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+from woodpecker.core import passes
+from woodpecker.core.ids import check_name
+from woodpecker.core.passes import BadPass, Pass
+from woodpecker.core.scram import (
+    HASHES,
+    Challenge,
+    ScramError,
+    StoredKey,
+    begin,
+    challenge,
+    salted,
+    stored_of,
+)
+from woodpecker.errors import InvalidRequest
+from woodpecker.rpc.keyring import Keyring
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.access import (
+    ANYBODY,
+    CLUSTER_USER,
+    MEMBER,
+    Right,
+    Rules,
+    User,
+    Verdict,
+    Who,
+    depends_on_topic,
+    known_by_certificate,
+    may,
+    may_use_group,
+)
+from woodpecker.streaming.core.events import Event
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+
+BEARER, BASIC = "Bearer ", "Basic "
+_OLD_PURPOSE = b"woodpecker.streaming.v1"
+_CLUSTER_SALT = b"woodpecker cluster"
+_KNOWN_GROUPS = 10_000
+_KNOWN_PASSWORDS = 1_000  # remembered, since each takes a millisecond to check
+
+HOW_TO_SHOW = (
+    "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file of what serves), or the key of "
+    "a user with WOODPECKER_KEY (key=)"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Caller:
+    """One who asks, and what he was known by: when that counts no longer, neither does he.
+
+    Attributes:
+        host: where he is; "": not known.
+        is_inner: a process of the service, which has looked at who asks it.
+    """
+
+    who: Who = ANYBODY
+    key: bytes = b""
+    certificate: str = ""
+    host: str = ""
+    is_inner: bool = False
+
+
+INSIDE = Caller(who=MEMBER, is_inner=True)
+CALLER: ContextVar[Caller] = ContextVar("caller")
+"""For whom something is done; transports set it for everything that a call begins.
+
+It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
+"""
+
+
+class Guard:
+    """See the module. One event loop.
+
+    Attributes:
+        rules: as last read; None: they were never read, and nobody but members is let in.
+        on_event: takes what belongs in the audit trail.
+        topics: by vcid, the channel whose partition it is, or "", as far as visitors have looked that up.
+    """
+
+    def __init__(self, keyring: Keyring, runtime: Runtime, rules: Rules | None = None) -> None:
+        self.rules = rules
+        self.on_event: Callable[[Event], None] = lambda _: None
+        self.topics: dict[int, str] = {}
+        self._keyring = keyring
+        self._runtime = runtime
+        self._members: dict[
+            bytes, tuple[StoredKey, str]
+        ] = {}  # by secret; and the token of older versions
+        self._passwords: dict[bytes, Caller] = {}
+        self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
+        self._groups: dict[tuple[str, str], bool] = {}  # by who asks, and name
+        self._watchers: dict[int, Callable[[], None]] = {}
+        self._watched = 0
+
+    # --- what changes ---
+
+    def follow(self, rules: Rules) -> None:
+        """These are the rules from now on."""
+        if rules == self.rules:
+            return
+        self.rules = rules
+        self._keyring.keep(rules.secrets)
+        self._passwords.clear()
+        self._groups.clear()
+        self.tell()
+
+    def tell(self) -> None:
+        """Rules or secrets have changed: everybody looks again at whom he serves."""
+        for on_change in list(self._watchers.values()):
+            on_change()
+
+    def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
+        """Call ``on_change`` whenever somebody may have lost a right. Returns: how to stop that."""
+        self._watched += 1
+        number = self._watched
+        self._watchers[number] = on_change
+        return lambda: self._watchers.pop(number, None) and None
+
+    def note(self, what: str, name: str = "", *, caller: Caller, refused: str = "") -> None:
+        """Something for the audit trail: what ``caller`` did, or was refused. Nothing while all may do everything."""
+        if not self.is_open and not caller.is_inner:
+            who = str(caller.who)
+            self.on_event(Event(who=who, what=what, name=name, host=caller.host, refused=refused))
+
+    # --- whether he may ---
+
+    @property
+    def is_open(self) -> bool:
+        """Whether whoever comes is let in, and may do everything."""
+        return self.rules is not None and self.rules.is_open and not self._keyring.given
+
+    def refusal(self, right: Right, name: str, caller: Caller, topic: str = "") -> Refusal | None:
+        """Why ``caller`` may not do that to the channel ``name``; None: he may.
+
+        ``topic``: the channel whose partition it is, by its record.
+        NOT_FOUND: as far as he may know there is no such channel. DENIED: he has no such right.
+        """
+        who = caller.who
+        if who.is_member:
+            return None
+        if self.rules is None:
+            return unread()
+        verdict = may(self.rules, who, right, name, topic)
+        if verdict is Verdict.YES:
+            return None
+        if verdict is Verdict.UNSEEN:
+            return Refusal(kind=Class.NOT_FOUND, message=f"there is no channel {name!r}")
+        what = f"{right} {name!r}" if name else "operate this service"
+        text = f"{who} may not {what}: {_advice(who, right, name)}"
+        return Refusal(kind=Class.DENIED, message=text)
+
+    def check(self, right: Right, name: str = "", topic: str = "") -> None:
+        """Raises: Refused: as ``refusal`` says of who asks."""
+        refusal = self.refusal(right, name, CALLER.get(), topic)
+        if refusal is not None:
+            raise Refused(refusal)
+
+    def sees(self, name: str, topic: str = "") -> bool:
+        """Whether who asks may know of the channel ``name``."""
+        refusal = self.refusal(Right.READ, name, CALLER.get(), topic)
+        return refusal is None or refusal.kind is Class.DENIED
+
+    def needs_topic(self, name: str, caller: Caller) -> bool:
+        """Whether ``refusal`` has to be told whose partition ``name`` is, which takes a look at its record."""
+        return self.rules is not None and depends_on_topic(self.rules, caller.who, name)
+
+    def group_refusal(self, group: str, caller: Caller) -> Refusal | None:
+        """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""
+        who = caller.who
+        if self.rules is None:
+            return None if who.is_member else unread()
+        if len(self._groups) > _KNOWN_GROUPS:
+            self._groups.clear()
+        key = str(who), group
+        if key not in self._groups:
+            self._groups[key] = may_use_group(self.rules, who, group)
+        if self._groups[key]:
+            return None
+        text = f"{who} may not use group {group!r}: {_advice(who, Right.READ, group)}"
+        return Refusal(kind=Class.DENIED, message=text)
+
+    def is_current(self, caller: Caller) -> bool:
+        """Whether what he was known by still counts."""
+        who, rules = caller.who, self.rules
+        if rules is None or caller is INSIDE:
+            return True
+        if who.is_member:
+            return any(key.stored == caller.key for key, _ in self._secrets())
+        user = rules.users.get(who.user)
+        if user is None:
+            return self.is_open
+        if caller.certificate:
+            return user.certificate == caller.certificate
+        return any(caller.key in (key.sha256.stored, key.sha512.stored) for key in user.keys)
+
+    # --- who it is ---
+
+    def admit(
+        self, shown: str, path: str, *, names: Sequence[str] = (), is_private: bool = False
+    ) -> Caller:
+        """Who makes a call.
+
+        Args:
+            shown: the header ``authorization``; "": there is none.
+            names: common names in his certificate.
+            is_private: nobody can listen.
+        Raises: Refused: DENIED; UNAVAILABLE: the rules were never read.
+        """
+        if shown.startswith(passes.SCHEME):
+            found, why = self._by_proof(shown, path)
+        elif shown.startswith(BEARER):
+            found, why = self._by_token(shown.removeprefix(BEARER)), ""
+        elif shown.startswith(BASIC):
+            found, why = self._by_basic(shown.removeprefix(BASIC), is_private=is_private)
+        else:
+            found = self._by_certificate(names)
+            why = (
+                f"no user has the name in this certificate, {names[0]!r}: {HOW_TO_SHOW}"
+                if names
+                else ""
+            )
+        if found is not None:
+            return found
+        if self.rules is None:
+            raise Refused(unread())
+        if self.is_open:
+            return Caller()
+        text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
+        raise Refused(Refusal(kind=Class.DENIED, message=text))
+
+    def _by_proof(self, shown: str, path: str) -> tuple[Caller | None, str]:
+        try:
+            found = passes.read(shown, path)
+        except BadPass as error:
+            return None, f"the header authorization cannot be read: {error}"
+        now_ms = self._runtime.now_us() // 1000
+        if not found.is_timely(now_ms):
+            seconds = (found.at_ms - now_ms) / 1000
+            return None, f"the clocks differ by {seconds:.0f} s: set that of the client right"
+        if not found.user:
+            key = found.fits(key for key, _ in self._secrets())
+            return (None if key is None else Caller(who=MEMBER, key=key.stored)), ""
+        user = self._user(found.user)
+        key = None if user is None else found.fits(key.sha256 for key in user.keys)
+        if key is None:
+            return None, _wrong_key(found.user)
+        return Caller(who=Who(user=found.user), key=key.stored), ""
+
+    def _by_token(self, token: str) -> Caller | None:
+        """As clients of 73890b9 do, and those in other languages."""
+        for key, known in self._secrets():
+            if hmac.compare_digest(token.encode(), known.encode()):
+                return Caller(who=MEMBER, key=key.stored)
+        return None
+
+    def _by_basic(self, text: str, *, is_private: bool) -> tuple[Caller | None, str]:
+        if not is_private:
+            return None, "a key itself is taken over TLS only; without it show a proof"
+        try:
+            name, _, key = b64decode(text, validate=True).decode().rpartition(":")
+        except ValueError:
+            return None, "the header authorization cannot be read"
+        try:
+            return self.plain(name, key), ""
+        except Refused as error:
+            return None, str(error)
+
+    def _by_certificate(self, names: Sequence[str]) -> Caller | None:
+        for name in names if self.rules is not None else ():
+            who = known_by_certificate(self.rules, name) if self.rules else ANYBODY
+            if who.user:
+                return Caller(who=who, certificate=name)
+        return None
+
+    # --- for protocols with a login of their own ---
+
+    def plain(self, name: str, key: str) -> Caller:
+        """Who shows his key itself: only where nobody can listen. Raises: Refused: DENIED."""
+        remembered = hashlib.sha256(f"{name}\n{key}".encode()).digest()
+        if remembered in self._passwords:
+            return self._passwords[remembered]
+        user = self._user(name)
+        if user is not None:
+            made = stored_of(salted(key.encode(), user.salt, "sha256"), "sha256").stored
+            if any(hmac.compare_digest(made, known.sha256.stored) for known in user.keys):
+                found = Caller(who=Who(user=name), key=made)
+                if len(self._passwords) >= _KNOWN_PASSWORDS:
+                    self._passwords.pop(next(iter(self._passwords)))
+                self._passwords[remembered] = found
+                return found
+        raise _denied(name)
+
+    def scram(self, mechanism: str, first: str) -> ScramLogin:
+        """Answer a client's first message of SCRAM. Raises: Refused: DENIED: it is none."""
+        try:
+            start = begin(first)
+        except ScramError as error:
+            raise Refused(Refusal(kind=Class.DENIED, message=str(error))) from error
+        if start.user.partition(":")[0] == CLUSTER_USER:
+            asked = challenge(start, _CLUSTER_SALT, self._runtime.token())
+            return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
+        user = self._user(start.user)
+        # one who is not there is answered likewise, so that nobody learns who is
+        salt = hashlib.sha256(self._secret_salt + start.user.encode()).digest()[: passes.SALT_BYTES]
+        salt = user.salt if user is not None and user.keys else salt
+        asked = challenge(start, salt, self._runtime.token())
+        return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
+
+    def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Caller]]:
+        """Each key that is valid for a SCRAM login as ``name``, and the caller that it stands for."""
+        first, _, acting_as = name.partition(":")
+        if first != CLUSTER_USER:
+            user = self._user(name)
+            for key in () if user is None else user.keys:
+                stored = getattr(key, hash_name)
+                yield stored, Caller(who=Who(user=name), key=stored.stored)
+            return
+        user = self._user(acting_as)
+        for secret in self._keyring.all:
+            stored = self._scram_key_of(secret, hash_name)
+            if not acting_as:
+                member = passes.stored_pass(passes.member_pass(secret))
+                yield stored, Caller(who=MEMBER, key=member.stored)
+            elif user is not None and user.keys:
+                yield stored, Caller(who=Who(user=user.name), key=user.keys[0].sha256.stored)
+
+    def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
+        """Remembered, so that strangers who try to log in cannot keep the event loop busy."""
+        if (secret, hash_name) not in self._scram_secrets:
+            valid = self._keyring.all
+            known = {key: one for key, one in self._scram_secrets.items() if key[0] in valid}
+            known[secret, hash_name] = stored_of(
+                salted(secret, _CLUSTER_SALT, hash_name), hash_name
+            )
+            self._scram_secrets = known
+        return self._scram_secrets[secret, hash_name]
+
+    @property
+    def _secret_salt(self) -> bytes:
+        return b"".join(self._keyring.all)
+
+    def _user(self, name: str) -> User | None:
+        return None if self.rules is None else self.rules.users.get(name)
+
+    def _secrets(self) -> Iterator[tuple[StoredKey, str]]:
+        secrets = self._keyring.all
+        for secret in secrets:
+            if secret not in self._members:
+                if len(self._members) > len(secrets):
+                    self._members.clear()
+                key = passes.stored_pass(passes.member_pass(secret))
+                self._members[secret] = key, token_of(secret)
+            yield self._members[secret]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScramLogin:
+    """A login by SCRAM that has begun. ``text``: what to answer first."""
+
+    guard: Guard
+    asked: Challenge
+    hash_name: str
+
+    @property
+    def text(self) -> str:
+        """The server's first message."""
+        return self.asked.text
+
+    def finish(self, final: str) -> tuple[Caller, str]:
+        """Who it is, and the server's last message. Raises: Refused: DENIED."""
+        name = self.asked.start.user
+        for stored, caller in self.guard.scram_keys(name, self.hash_name):
+            try:
+                proven = self.asked.check(final, [stored], self.hash_name)
+            except ScramError:
+                continue
+            return caller, proven.text
+        raise _denied(name)
+
+
+def token_of(secret: bytes) -> str:
+    """What clients of 73890b9 show, and those in other languages."""
+    return hmac.new(secret, _OLD_PURPOSE, hashlib.sha256).hexdigest()
+
+
+def passes_of(keyring: Keyring) -> list[Pass]:
+    """What one who knows the secrets proves it with."""
+    return [passes.member_pass(secret) for secret in keyring.all]
+
+
+def _advice(who: Who, right: Right, name: str) -> str:
+    """How to get a missing permission. The name comes from a client, and an administrator may paste the command."""
+    words = ["woodpecker", "user", "grant", who.user or "USER", right]
+    if name:
+        try:
+            words.append(check_name(name, "channel"))
+        except InvalidRequest:
+            return f"ask for a grant to {right} a prefix of that name"
+    return f"ask for `{shlex.join(words)}`"
+
+
+def _wrong_key(name: str) -> str:
+    if name == CLUSTER_USER:
+        return "that is not a secret of this cluster; `woodpecker cluster secret` prints one"
+    return f"there is no user {name!r} with that key; `woodpecker user list` shows who has which"
+
+
+def _denied(name: str) -> Refused:
+    return Refused(Refusal(kind=Class.DENIED, message=_wrong_key(name)))
+
+
+def unread() -> Refusal:
+    """For everybody but members, until the rules were read."""
+    text = "this process has not read yet who may do what; nothing was done"
+    return Refusal(kind=Class.UNAVAILABLE, message=text)

@@ -1,0 +1,187 @@
+"""What a caller may ask of the service as a whole: requests that name channels, and those of operators.
+
+Whatever a process answers passes here first. Requests about one pchannel name channels by number: the node that
+serves it judges those (``node/channel_authorizer.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Any, cast
+
+from woodpecker.streaming import requests
+from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard, unread
+from woodpecker.streaming.core.access import Grant, Right, patterns_seen
+from woodpecker.streaming.core.quotas import channels_problem, limited
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.ports import HANDLER_REQUESTS
+from woodpecker.streaming.requests import Request
+
+Ask = Callable[[Request[Any]], Awaitable[Any]]
+
+_OF_OPERATORS = (
+    requests.DescribeCluster,
+    requests.Move,
+    requests.Freeze,
+    requests.Drain,
+    requests.SetPolicy,
+    requests.AddPchannels,
+    requests.ListBroadcasts,
+    requests.ResumeBroadcast,
+)
+
+
+_NAMES = ("name", "node", "pchannel")  # what a request is about
+JUDGED_THERE = (*HANDLER_REQUESTS, requests.Prove)
+"""By the node that they are about (``node/channel_authorizer.py``), or by nobody: who has the same store may know."""
+
+
+ACTS: dict[type[Request[Any]], str] = {
+    requests.CreateChannel: "create channel",
+    requests.ChangeChannel: "change channel",
+    requests.DeleteChannel: "delete channel",
+    requests.Move: "move pchannel",
+    requests.Freeze: "freeze node",
+    requests.Drain: "drain node",
+    requests.SetPolicy: "set policy",
+    requests.AddPchannels: "add pchannels",
+    requests.ResumeBroadcast: "resume broadcast",
+}
+"""What the audit trail tells of when it was done."""
+
+
+async def ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
+    """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND, UNAVAILABLE; what ``ask`` raises."""
+    if guard.rules is None and not caller.who.is_member:
+        raise Refused(unread())
+    kind = type(request)
+    about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
+    if isinstance(request, requests.CreateChannel):
+        await _check_count(guard, request, ask)
+    try:
+        reply = await _ask_as(guard, caller, request, ask)
+    except Refused as error:
+        is_hidden = error.refusal.kind is Class.NOT_FOUND and not caller.who.is_member
+        if is_hidden or error.refusal.kind is Class.DENIED:
+            what = ACTS.get(kind, kind.__name__)
+            guard.note(what, about, caller=caller, refused=str(error))
+        raise
+    if kind in ACTS:
+        guard.note(ACTS[kind], about, caller=caller)
+    return reply
+
+
+async def _ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
+    if caller.who.is_member or guard.is_open:  # as before there were users
+        return await ask(request)
+    match request:
+        case _ if isinstance(request, _OF_OPERATORS):
+            guard.check(Right.OPERATE)
+        case requests.Locate():
+            found = await ask(request)
+            return replace(found, channels=_seen(guard, found.channels))
+        case requests.ListChannels():
+            return await _list(guard, caller, request, ask)
+        case requests.CreateChannel():
+            return await _create(guard, request, ask)
+        case requests.ChangeChannel(name=name) | requests.DeleteChannel(name=name):
+            await _check(guard, Right.MANAGE, name, ask)
+        case requests.Broadcast(targets=targets):
+            for name in targets:
+                await _check(guard, Right.WRITE, name, ask)
+            return await _of_own_broadcast(caller, request, ask)
+        case requests.GetBroadcast():
+            return await _of_own_broadcast(caller, request, ask)
+        case requests.AppendControl(kind="vc-trim"):
+            pass  # judged there, too
+        case _ if type(request) not in JUDGED_THERE:
+            raise members_only()
+    return await ask(request)
+
+
+def members_only() -> Refused:
+    """What processes of the service say to one another."""
+    text = "only processes of this cluster may ask that: they know its secret"
+    return Refused(Refusal(kind=Class.DENIED, message=text))
+
+
+def own_name(caller: Caller, name: str) -> str:
+    """What a user calls ``name`` lies among his own: two users never meet at one."""
+    return f"{caller.who.user}:{name}" if caller.who.user else name
+
+
+def told_name(caller: Caller, name: str) -> str:
+    """The other way round."""
+    return name.removeprefix(f"{caller.who.user}:") if caller.who.user else name
+
+
+async def _check_count(guard: Guard, request: requests.CreateChannel, ask: Ask) -> None:
+    """Raises: Refused: a quota allows no more channels."""
+    limits = [] if guard.rules is None else limited(guard.rules, request.name)
+    if not limits or (await ask(requests.Locate(names=(request.name,)))).channels:
+        return
+    for names, most in limits:
+        prefix = names.removesuffix("*")
+        found = await ask(requests.ListChannels(prefix=prefix, limit=most))
+        if len(found.channels) >= most:
+            raise Refused(channels_problem(names, most))
+
+
+async def _check(guard: Guard, right: Right, name: str, ask: Ask) -> None:
+    """As ``Guard.check``, for a name that may be that of a partition."""
+    topic = ""
+    if guard.needs_topic(name, CALLER.get()):
+        found = await ask(requests.Locate(names=(name,)))
+        topic = next((channel.topic for channel in found.channels), "")
+    guard.check(right, name, topic)
+
+
+async def _create(guard: Guard, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
+    refusal = guard.refusal(Right.MANAGE, request.name, CALLER.get())
+    if refusal is None:
+        return cast("requests.Channel", await ask(request))
+    if request.exist_ok:  # opens what is there
+        found = await ask(requests.Locate(names=(request.name,)))
+        if seen := _seen(guard, found.channels):
+            return seen[0]
+    text = f"{CALLER.get().who} may not create {request.name!r}: that takes the right manage"
+    raise Refused(Refusal(kind=Class.DENIED, message=text))
+
+
+async def _list(
+    guard: Guard, caller: Caller, request: requests.ListChannels, ask: Ask
+) -> requests.Channels:
+    """Page by page through the names that he may know of: others are not even read."""
+    assert guard.rules is not None  # or he was refused
+    found: list[requests.Channel] = []
+    for names in patterns_seen(guard.rules, caller.who):
+        begin = names.removesuffix("*")
+        if not (
+            begin.startswith(request.prefix)
+            or Grant(right=Right.READ, names=names).fits(request.prefix)
+        ):
+            continue
+        prefix = max(begin, request.prefix, key=len)
+        left = request.limit - len(found)
+        page = await ask(replace(request, prefix=prefix, limit=max(left, 1)))
+        grant = Grant(right=Right.READ, names=names)
+        found += [one for one in _seen(guard, page.channels) if grant.fits(one.name)]
+        if (page.more and names.endswith("*")) or len(found) > request.limit:
+            return requests.Channels(channels=found[: request.limit], more=True)
+    return requests.Channels(channels=found)
+
+
+def _seen(guard: Guard, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
+    return [channel for channel in channels if guard.sees(channel.name, channel.topic)]
+
+
+async def _of_own_broadcast(
+    caller: Caller, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
+) -> requests.BroadcastInfo:
+    """Keys and resources of two users are never the same."""
+    own: Request[Any] = replace(request, key=own_name(caller, request.key))
+    if isinstance(own, requests.Broadcast):
+        own = replace(own, resources=tuple(own_name(caller, name) for name in own.resources))
+    found = await ask(own)
+    return cast("requests.BroadcastInfo", replace(found, key=told_name(caller, found.key)))

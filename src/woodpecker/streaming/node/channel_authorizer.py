@@ -1,0 +1,127 @@
+"""A caller at a node: requests and batches name channels by number, so the node that knows the names judges them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming import requests
+from woodpecker.streaming.auth.authorizer import CALLER, Guard
+from woodpecker.streaming.auth.requests import members_only, own_name
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import Request
+
+_OF_READERS = (requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
+_KNOWN_TOPICS = 100_000
+_NOT_LOOKED_UP = Refusal(
+    kind=Class.LATER,
+    message="the channel's record is needed to check a grant, and was not read yet",
+)
+
+
+class Visitor:
+    """Who has opened a stream, or asks. Made in the task that serves him."""
+
+    def __init__(self, guard: Guard) -> None:
+        self.caller = CALLER.get()
+        self.is_member = self.caller.who.is_member
+        self._guard = guard
+        self._rules: object = None
+        self._known: dict[tuple[Right, int], Refusal | None] = {}
+
+    def problem(self, right: Right, fold: Fold, vcid: int) -> Refusal | None:
+        """Why he may not do that to a channel; None: he may, or there is none. Cheap: asked for each batch."""
+        if self.is_member:
+            return None
+        if self._rules is not self._guard.rules:
+            self._rules = self._guard.rules
+            self._known.clear()
+        if (right, vcid) not in self._known:
+            channel = fold.vchannels.get(vcid)
+            if channel is None:
+                return None
+            if vcid not in self._guard.topics and self._guard.needs_topic(
+                channel.name, self.caller
+            ):
+                return _NOT_LOOKED_UP
+            self._known[right, vcid] = self._judge(right, channel.name, vcid)
+        return self._known[right, vcid]
+
+    async def look_up(self, records: StreamRecords, fold: Fold, vcid: int) -> None:
+        """Call this before ``problem`` and ``check``: the log does not say whether ``db:1`` is a partition of ``db``.
+
+        It reads the channel's record once, and only if a grant depends on it. While the store is unreachable the
+        caller is told to try again later.
+        """
+        channel, topics = fold.vchannels.get(vcid), self._guard.topics
+        if (
+            channel is None
+            or vcid in topics
+            or not self._guard.needs_topic(channel.name, self.caller)
+        ):
+            return
+        with suppress(WoodpeckerError):
+            record = (await records.load(VCHANNELS.key(channel.name))).record
+            if len(topics) >= _KNOWN_TOPICS:
+                topics.clear()
+            topics[vcid] = record.topic if record is not None and record.vcid == vcid else ""
+
+    def is_undecided(self, right: Right, fold: Fold, vcid: int) -> bool:
+        """Whether ``look_up`` has anything to do. Cheaper than calling it for each batch."""
+        return self.problem(right, fold, vcid) is _NOT_LOOKED_UP
+
+    def _judge(self, right: Right, name: str, vcid: int) -> Refusal | None:
+        refusal = self._guard.refusal(right, name, self.caller, self._guard.topics.get(vcid, ""))
+        if refusal is not None:
+            self._guard.note(right, name, caller=self.caller, refused=refusal.message)
+        is_unseen = refusal is not None and refusal.kind is Class.NOT_FOUND
+        return gone(vcid) if is_unseen else refusal
+
+    def check(self, request: Request[Any], fold: Fold) -> Request[Any]:
+        """The request as it is meant. Raises: Refused: he may not ask that."""
+        if self.is_member:
+            return request
+        refusal = None
+        match request:
+            case requests.GetReadPoint(vcid=vcid):
+                refusal = self.problem(Right.READ, fold, vcid)
+                if refusal is not None and refusal.kind is Class.DENIED:
+                    refusal = None  # writers may ask how far it is
+            case requests.ListCursors(vcid=vcid):
+                refusal = (
+                    self.problem(Right.READ, fold, vcid)
+                    if vcid
+                    else self._guard.refusal(Right.OPERATE, "", self.caller)
+                )
+            case requests.AppendControl(kind="vc-trim", vcid=vcid):
+                refusal = self.problem(Right.MANAGE, fold, vcid)
+            case requests.DescribeTransaction(producer=producer):
+                return replace(request, producer=own_name(self.caller, producer))
+            case _ if isinstance(request, _OF_READERS):
+                refusal = self.problem(Right.READ, fold, request.vcid)
+            case _:
+                raise members_only()
+        if refusal is not None:
+            raise Refused(refusal)
+        return request
+
+    def note_done(self, request: Request[Any], fold: Fold) -> None:
+        """Add a request that has succeeded to the audit trail, if it drops messages or a subscription's position."""
+        match request:
+            case requests.AppendControl(kind="vc-trim", vcid=vcid):
+                what = "trim channel"
+            case requests.CommitCursor(reset=True, vcid=vcid):
+                what = f"reset subscription {request.cursor} of"
+            case requests.DeleteCursor(vcid=vcid):
+                what = f"delete subscription {request.cursor} of"
+            case _:
+                return
+        if vcid in fold.vchannels:
+            self._guard.note(what, fold.vchannels[vcid].name, caller=self.caller)

@@ -1,0 +1,1 @@
+"""The read path of a streaming node: from the tail buffer or the log to consumers."""

@@ -1,0 +1,1 @@
+"""The background work of a pchannel leader: checkpoints, indexes, retention and metrics."""

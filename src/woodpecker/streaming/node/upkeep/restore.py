@@ -1,0 +1,136 @@
+"""Making the imported logs of a backup ready for their first owners. ``core/restoring.py`` has the rules.
+
+Each log is folded here exactly as an owner will fold it, so a restore that succeeds can be served.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+
+from woodpecker import Log
+from woodpecker.errors import Corrupt
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.codec.checkpoint import decoding
+from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
+from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
+from woodpecker.streaming.core.restoring import group_within, is_within, subscription_within
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.read.cursors import vcid_of
+from woodpecker.streaming.node.upkeep import checkpoints
+from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, drop_parts_beyond
+
+_log = logging.getLogger("woodpecker.backup")
+
+
+class Restoring:
+    """The pchannels of one restore, which nobody serves yet."""
+
+    def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
+        self._records = records
+        self._runtime = runtime
+
+    async def prepare(
+        self,
+        logs: Iterable[Log],
+        named: Mapping[str, Sequence[CheckpointRef]],
+        vcids: Iterable[int],
+    ) -> list[Corrupt]:
+        """Record each log's checkpoints and move consumers back to where the logs end.
+
+        Args:
+            named: the checkpoints that the backup names, by the name of their log.
+            vcids: the channels of the backup. One that no log knows yet is empty.
+        Returns: an error for each log that no owner could open.
+        Raises: Unavailable, OutcomeUnknown; InvalidRequest: a newer format.
+        """
+        ends = dict.fromkeys(vcids, 0)
+        with_groups: list[Log] = []
+        broken: list[Corrupt] = []
+        for log in logs:
+            await self._choose_checkpoints(log, named.get(log.name, ()))
+            await drop_parts_beyond(log, await log.tail())
+            try:
+                fold, _ = await self._fold(log)
+            except Corrupt as error:
+                broken.append(error)
+                continue
+            await _rewind_subscriptions(log, fold)
+            ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
+            if fold.groups:
+                with_groups.append(log)
+        # Folds can be large, so those with groups are read a second time rather than all kept in memory.
+        for log in with_groups:
+            await self._rewind_groups(log, ends)
+        return broken
+
+    async def _choose_checkpoints(self, log: Log, named: Sequence[CheckpointRef]) -> None:
+        """Keep the newest checkpoints that lie within the log. Later ones describe what it will not become."""
+        earliest, tail = await log.earliest(), await log.tail()
+        there = [one.name for one in await log.objects.list(checkpoints.PREFIX)]
+        found = [ref for ref in named if ref.object in there]
+        usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
+        if not usable and earliest > 0:
+            # Backups of older versions may contain a checkpoint that their index does not name.
+            found = [ref for name in reversed(there) if (ref := await self._examine(log, name))]
+            usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
+        await self._keep_only(log, usable[: checkpoints.KEPT])
+
+    async def _examine(self, log: Log, name: str) -> CheckpointRef | None:
+        data = memoryview(await log.objects.get(name))
+        try:
+            fold = await checkpoints.in_steps(self._runtime, decoding(data))
+        except Corrupt:
+            return None
+        return checkpoints.ref_of(fold, name, data)
+
+    async def _keep_only(self, log: Log, refs: Sequence[CheckpointRef]) -> None:
+        record = CheckpointsRecord(checkpoints=tuple(refs))
+        await self._records.change(CHECKPOINTS.key(log.log_id), lambda _: record)
+        there = {one.name for one in await log.objects.list(checkpoints.PREFIX)}
+        await log.objects.delete(*sorted(there - {ref.object for ref in refs}))
+
+    async def _fold(self, log: Log) -> tuple[Fold, OffsetIndex]:
+        fold = await checkpoints.load_checkpoint(self._records, log, self._runtime)
+        index = OffsetIndex(log, fold)
+        await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress(), index)
+        return fold, index
+
+    async def _rewind_groups(self, log: Log, ends: Mapping[int, int]) -> None:
+        """Save corrected offsets as the log's only checkpoint, so that no owner folds the old commits again.
+
+        Appending a commit would need a writer, and a log of mode quorum has no journals yet.
+        """
+        fold, index = await self._fold(log)
+        groups = {name: group_within(group, ends) for name, group in fold.groups.items()}
+        moved = sorted(name for name, group in groups.items() if group != fold.groups[name])
+        if not moved:
+            return
+        fold.groups = groups
+        token = self._runtime.token()
+        index.cut(fold)
+        await index.save(fold, earliest=await log.earliest(), token=token)
+        name = checkpoints.name_of(fold.next_seq, token)
+        await self._keep_only(
+            log, [await checkpoints.put_checkpoint(log, self._runtime, fold, name)]
+        )
+        for group in moved:
+            _log.warning(
+                "group %r had read messages that are newer than the backup; "
+                "it continues at the end of the restored partitions",
+                group,
+            )
+
+
+async def _rewind_subscriptions(log: Log, fold: Fold) -> None:
+    for cursor in await log.cursors():
+        if vcid_of(cursor) is None:
+            continue
+        found = decode_cursor(
+            cursor.data, position=cursor.position, where=f"cursor {cursor.name!r}"
+        )
+        wanted = subscription_within(found, fold)
+        if wanted != found:
+            await cursor.commit(max(wanted.low, await log.earliest()), data=encode_cursor(wanted))

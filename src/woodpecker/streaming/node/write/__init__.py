@@ -1,0 +1,1 @@
+"""The write path of a streaming node: from a Produce stream to the sequencer."""
