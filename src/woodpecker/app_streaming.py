@@ -1,0 +1,9 @@
+"""The former place of ``woodpecker.app.streaming``. Released programs may import from here."""
+
+from woodpecker.app.streaming import addresses_of, connect, make_dialer, service_addresses
+from woodpecker.server.roles.streaming import Process, ProcessSettings, Ready, make_settings
+
+__all__ = [
+    "Process", "ProcessSettings", "Ready", "addresses_of", "connect", "make_dialer", "make_settings",
+    "service_addresses",
+]  # fmt: skip
