@@ -9,7 +9,7 @@ from tests.docs.pages import ROOT
 
 from woodpecker.cli.common.exits import CODES
 from woodpecker.errors import ALL_ERRORS
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 
 ROW = re.compile(r"^\| (\d+) \| `(\w+)` \| ([^|]+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
 ERRORS = {error.code: error for error in ALL_ERRORS}
@@ -36,4 +36,4 @@ def test_the_page_says_of_retries_what_the_error_says(row: tuple[str, ...]) -> N
 def test_clients_in_other_languages_find_every_class_of_refusals() -> None:
     table = _text("other-languages.md").partition("\n## Refusals\n")[2].partition("\n## ")[0]
     rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
-    assert sorted(re.findall(r"`(\w+)`", "".join(rows))) == sorted(kind.name for kind in Class)
+    assert sorted(re.findall(r"`(\w+)`", "".join(rows))) == sorted(kind.name for kind in ErrorCode)

@@ -28,7 +28,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
@@ -96,10 +96,11 @@ def unary(make, is_served=lambda _: True):
         try:
             return is_served(await call(service, user, request))
         except Refused as error:
-            is_hidden = error.refusal.kind in (Class.GONE, Class.NOT_FOUND) and "channel" in str(
-                error
-            )
-            if is_hidden or error.refusal.kind is Class.DENIED:
+            is_hidden = error.refusal.kind in (
+                ErrorCode.GONE,
+                ErrorCode.NOT_FOUND,
+            ) and "channel" in str(error)
+            if is_hidden or error.refusal.kind is ErrorCode.DENIED:
                 return False
             raise
 
@@ -159,7 +160,7 @@ async def get_broadcast(service, user):
     try:
         return await fixed(requests.GetBroadcast(key="mine"))(service, user)
     except Refused as error:
-        if error.refusal.kind is not Class.NOT_FOUND:
+        if error.refusal.kind is not ErrorCode.NOT_FOUND:
             raise
         return False
 
@@ -198,7 +199,7 @@ def stream(name, hello):
                     await opened.send(hello)
                 return await opened.receive() is not None
             except Refused as error:
-                if error.refusal.kind is not Class.DENIED:
+                if error.refusal.kind is not ErrorCode.DENIED:
                     raise
                 return False
 

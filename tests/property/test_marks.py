@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core import marks as rules
-from woodpecker.streaming.core.batch_meta import Facts, Records, StreamColumn
+from woodpecker.streaming.core.batch_meta import BatchMeta, Records, StreamColumn
 from woodpecker.streaming.core.marks import (
     Marking,
     Span,
@@ -28,18 +28,18 @@ BATCHES = st.lists(
 )
 
 
-def facts_of(batches: list[Batch]) -> list[Facts]:
+def facts_of(batches: list[Batch]) -> list[BatchMeta]:
     nexts = dict.fromkeys(VCIDS, 0)
     made = []
     for seq, (vcid, count, newest_ms) in enumerate(batches):
         body = Records(count=count, size_bytes=10, newest_ms=newest_ms)
         column = StreamColumn(term=1, limit=99, low=seq, vcid=vcid, body=body, offset=nexts[vcid])
-        made.append(Facts(seq=seq, count=1, tick=seq, column=column))
+        made.append(BatchMeta(seq=seq, count=1, tick=seq, column=column))
         nexts[vcid] += count
     return made
 
 
-def counted_at(facts: list[Facts], seq: int) -> dict[int, Offsets]:
+def counted_at(facts: list[BatchMeta], seq: int) -> dict[int, Offsets]:
     known: dict[int, Offsets] = {}
     for one in facts[:seq]:
         vcid = one.column.vcid
@@ -47,7 +47,7 @@ def counted_at(facts: list[Facts], seq: int) -> dict[int, Offsets]:
     return known
 
 
-def check(span: Span, facts: list[Facts], begin: int, end: int) -> None:
+def check(span: Span, facts: list[BatchMeta], begin: int, end: int) -> None:
     """Against a look at every batch from ``begin`` to ``end``."""
     for vcid in VCIDS:
         own = [one for one in facts[begin:end] if one.column.vcid == vcid]

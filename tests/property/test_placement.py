@@ -15,25 +15,25 @@ from woodpecker.core.manifest import Options
 from woodpecker.core.placement import (
     STRATEGIES,
     Candidate,
+    NodeFitness,
     Rule,
-    Standing,
     choose,
     is_better_known,
     rule_of,
 )
 from woodpecker.core.quorum import ack_quorum
 
-FINE = Standing.FINE
-USABLE = (Standing.FINE, Standing.AVOIDED, Standing.DRAINING, Standing.FULL)
+FINE = NodeFitness.FINE
+USABLE = (NodeFitness.FINE, NodeFitness.AVOIDED, NodeFitness.DRAINING, NodeFitness.FULL)
 
 places = st.sampled_from(["", "a", "b", "c"])
 
 
-standings_of_all = st.sampled_from(Standing)
+standings_of_all = st.sampled_from(NodeFitness)
 
 
 @st.composite
-def clusters(draw: st.DrawFn, standings: st.SearchStrategy[Standing] = standings_of_all):
+def clusters(draw: st.DrawFn, standings: st.SearchStrategy[NodeFitness] = standings_of_all):
     count = draw(st.integers(0, 9))
     return [
         Candidate(
@@ -201,11 +201,13 @@ def test_soft_always_finds_a_full_ensemble_where_enough_live(cluster, strategy, 
 @settings(max_examples=300, deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_a_refusal_names_every_node_that_is_out(cluster, rule, seed):
-    cluster = [replace(c, why="is silent") if c.standing is Standing.OUT else c for c in cluster]
+    cluster = [replace(c, why="is silent") if c.standing is NodeFitness.OUT else c for c in cluster]
     refusal = choose(cluster, rule, chances(cluster, seed))
     if isinstance(refusal, str):
-        assert all(f"{c.node} is silent" in refusal for c in cluster if c.standing is Standing.OUT)
-        usable = [c.node for c in cluster if c.standing is not Standing.OUT]
+        assert all(
+            f"{c.node} is silent" in refusal for c in cluster if c.standing is NodeFitness.OUT
+        )
+        usable = [c.node for c in cluster if c.standing is not NodeFitness.OUT]
         assert all(node in refusal for node in usable)
 
 
@@ -272,18 +274,18 @@ def taken(cluster: list[Candidate], rule: Rule = Rule()) -> set[str]:  # noqa: B
     return {m.node for m in chosen}
 
 
-def with_standing(cluster: list[Candidate], **standings: Standing) -> list[Candidate]:
+def with_standing(cluster: list[Candidate], **standings: NodeFitness) -> list[Candidate]:
     return [replace(c, standing=standings.get(c.node, c.standing)) for c in cluster]
 
 
 def test_two_go_on_as_two_of_two_while_a_third_drains_or_is_in_doubt():
     cluster = cluster_of(a=1, b=1, c=1)
-    for standing in (Standing.AVOIDED, Standing.DRAINING, Standing.FULL, Standing.OUT):
+    for standing in (NodeFitness.AVOIDED, NodeFitness.DRAINING, NodeFitness.FULL, NodeFitness.OUT):
         assert taken(with_standing(cluster, c0=standing)) == {"a0", "b0"}
 
 
 def test_a_draining_node_is_taken_if_there_is_no_other_way():
-    cluster = with_standing(cluster_of(a=1, b=1, c=1), b0=Standing.DRAINING, c0=Standing.OUT)
+    cluster = with_standing(cluster_of(a=1, b=1, c=1), b0=NodeFitness.DRAINING, c0=NodeFitness.OUT)
     assert taken(cluster) == {"a0", "b0"}
 
 
@@ -335,16 +337,16 @@ def better(cluster: list[Candidate], *members: str, rule: Rule = Rule()) -> bool
 def test_a_third_node_is_back():
     assert better(cluster_of(a=3), "a0", "a1")
     assert not better(cluster_of(a=2), "a0", "a1")
-    assert not better(with_standing(cluster_of(a=3), a2=Standing.AVOIDED), "a0", "a1")
+    assert not better(with_standing(cluster_of(a=3), a2=NodeFitness.AVOIDED), "a0", "a1")
 
 
 def test_a_draining_member_can_be_done_without():
-    cluster = with_standing(cluster_of(a=3), a2=Standing.DRAINING)
+    cluster = with_standing(cluster_of(a=3), a2=NodeFitness.DRAINING)
     assert better(cluster, "a0", "a1", "a2")
-    assert not better(with_standing(cluster, a1=Standing.OUT), "a0", "a2")
+    assert not better(with_standing(cluster, a1=NodeFitness.OUT), "a0", "a2")
 
 
-@pytest.mark.parametrize("standing", [Standing.AVOIDED, Standing.FULL, Standing.OUT])
+@pytest.mark.parametrize("standing", [NodeFitness.AVOIDED, NodeFitness.FULL, NodeFitness.OUT])
 def test_a_useless_member_is_replaced_by_a_fine_one_but_not_by_none(standing):
     cluster = with_standing(cluster_of(a=4), a2=standing)
     assert better(cluster, "a0", "a1", "a2")

@@ -10,7 +10,7 @@ from tests.unit.streaming.core.stories import Act, Message, acts, dumb_read, pla
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
 from woodpecker.streaming.core.assembly import Assembly, read_from
-from woodpecker.streaming.core.batch_meta import Data, Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.values import Position
@@ -146,7 +146,7 @@ def test_a_log_cut_at_a_low_loses_nothing_that_is_delivered_later(
     story: list[Act], cut: int
 ) -> None:
     channel = played([act for act in story if act[0] != "trim"])
-    facts: Facts = channel.log[cut % len(channel.log)]
+    facts: BatchMeta = channel.log[cut % len(channel.log)]
     low = facts.column.low
     whole, _ = read(channel, 1, Position(0))
     start = Position(facts.seq, low=low)

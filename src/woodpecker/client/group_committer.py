@@ -17,7 +17,7 @@ from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.queue import Pending, Queue, Result
 from woodpecker.client.room import RoomLine
 from woodpecker.client.segment_chain import SegmentChain
-from woodpecker.client.segment_roller import Mover
+from woodpecker.client.segment_roller import SegmentRoller
 from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import Block, PackedBlock
@@ -41,7 +41,7 @@ from woodpecker.segments.base import SegmentWriter
 BLOCK_OVERHEAD_BYTES = 8192  # header and padding of one more block
 
 
-class Pump:
+class GroupCommitter:
     """The moving parts of one writer; used from its event loop only."""
 
     def __init__(self, env: Environment, name: str, taken: TakenOver) -> None:
@@ -66,7 +66,7 @@ class Pump:
         self._shut: WoodpeckerError | None = None
         self.doubts: list[Doubt] = []
         self.is_kicked = False
-        self._mover = Mover(self)
+        self._mover = SegmentRoller(self)
         self._in_flight: deque[InFlight] = deque()
         self._last_timestamp_us = manifest.timestamp_us
         self._linger_timer: asyncio.TimerHandle | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
-from woodpecker.client.retry_budget import PATIENCE_MS, Patience
+from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
@@ -93,7 +93,7 @@ class _Finder:
         self._env = env
         self._name = name
         self._log_id = log_id
-        self._patience = Patience(env.runtime, f"log {name!r}", PATIENCE_MS)
+        self._patience = RetryBudget(env.runtime, f"log {name!r}", PATIENCE_MS)
 
     async def manifest(self) -> Manifest:
         while True:

@@ -13,7 +13,7 @@ from woodpecker.client.batch import Batch
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import Range, resolve_range
 from woodpecker.client.reader_wait import TailWait
-from woodpecker.client.retry_budget import PATIENCE_MS, Patience, Waiting
+from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget, Waiting
 from woodpecker.client.sealing import written_ahead
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import State
@@ -58,7 +58,7 @@ class Walk:
         self._end = end
         self._follow = follow
         bound_ms = None if follow else PATIENCE_MS
-        self._patience = Patience(env.runtime, f"log {name!r}", bound_ms)
+        self._patience = RetryBudget(env.runtime, f"log {name!r}", bound_ms)
         self._waiting = Waiting(env.runtime, f"log {name!r}", bound_ms)
         self._wait = TailWait(env, name, log_id)
         self._range = Range(start=0, end_seq=None, end_us=None)

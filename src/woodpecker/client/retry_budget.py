@@ -15,7 +15,7 @@ WARN_AFTER = 3  # failed tries; the first ones are often the race with a backgro
 _log = logging.getLogger("woodpecker.reader")
 
 
-class Patience:
+class RetryBudget:
     """Counts what goes wrong between two successes.
 
     Args:

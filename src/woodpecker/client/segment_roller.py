@@ -30,17 +30,17 @@ from woodpecker.observability import names
 from woodpecker.segments.base import Recovered
 
 if TYPE_CHECKING:
-    from woodpecker.client.group_committer import Pump
+    from woodpecker.client.group_committer import GroupCommitter
 
 RETRY_MS = 500  # between tries while a store is away
 AGE_LOOK_MS = 1_000  # at least, between looks at the age of a segment
 STRANDED_MS = 5_000  # what is in flight may take so long once the next segment is ready
 
 
-class Mover:
+class SegmentRoller:
     """See the module; ``is_stopped`` tells the pump to send nothing."""
 
-    def __init__(self, pump: Pump) -> None:
+    def __init__(self, pump: GroupCommitter) -> None:
         self.is_stopped = False
         self._pump = pump
         self._chain = pump.chain

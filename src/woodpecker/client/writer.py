@@ -16,7 +16,7 @@ from typing import Any, Self
 
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
-from woodpecker.client.group_committer import Pump
+from woodpecker.client.group_committer import GroupCommitter
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Result, as_payload, columns_of, cost_of
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers
@@ -49,7 +49,7 @@ class LogWriter:
         self, env: Environment, name: str, taken: TakenOver, *, producer: str | None = None
     ) -> None:
         self.name = name
-        self._pump = Pump(env, name, taken)
+        self._pump = GroupCommitter(env, name, taken)
         self._queue = self._pump.queue
         self._put_plain = self._queue.put_plain
         self._new_future: Callable[[], asyncio.Future[Any]]

@@ -35,7 +35,7 @@ class Answer(StrEnum):
     SILENT = "silent"
 
 
-class Standing(StrEnum):
+class MemberPresence(StrEnum):
     """Of a process on record."""
 
     LIVES = "lives"
@@ -45,7 +45,7 @@ class Standing(StrEnum):
 
 def standing(
     *, is_up: bool, answer: Answer, is_far_loopback: bool, still_ms: float, session_ms: float
-) -> Standing:
+) -> MemberPresence:
     """Whether the process on record lives.
 
     Args:
@@ -54,12 +54,12 @@ def standing(
         still_ms: for how long its record was seen unchanged.
     """
     if not is_up:
-        return Standing.GONE
+        return MemberPresence.GONE
     if answer is Answer.ITSELF:
-        return Standing.LIVES
+        return MemberPresence.LIVES
     if answer in (Answer.REFUSED, Answer.ANOTHER) and not is_far_loopback:
-        return Standing.GONE
-    return Standing.GONE if still_ms >= session_ms else Standing.UNSURE
+        return MemberPresence.GONE
+    return MemberPresence.GONE if still_ms >= session_ms else MemberPresence.UNSURE
 
 
 def obstacle(newcomer: Manner, there: Manner) -> str:

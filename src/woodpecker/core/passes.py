@@ -53,30 +53,30 @@ def salt_of(key: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pass:
+class RequestSignature:
     """What proofs are made with."""
 
     user: str = ""
     salted: bytes = field(repr=False)
 
 
-def user_pass(credential: str) -> Pass:
+def user_pass(credential: str) -> RequestSignature:
     """Of ``USER:KEY``, as ``woodpecker user add`` shows it. Takes a millisecond. Raises: InvalidRequest."""
     user, colon, key = credential.strip().rpartition(":")
     if not colon or not user:
         raise InvalidRequest("a key is given with its user, as USER:KEY")
-    return Pass(user=user, salted=salted(key.encode(), salt_of(key), _HASH))
+    return RequestSignature(user=user, salted=salted(key.encode(), salt_of(key), _HASH))
 
 
-def member_pass(secret: bytes) -> Pass:
+def member_pass(secret: bytes) -> RequestSignature:
     """Of the cluster's secret."""
-    return Pass(salted=hmac.digest(secret, b"woodpecker member", _HASH))
+    return RequestSignature(salted=hmac.digest(secret, b"woodpecker member", _HASH))
 
 
 # ------------------------------------------------------------------------------------------ headers
 
 
-def header(passes: Sequence[Pass], path: str, now_ms: int) -> str:
+def header(passes: Sequence[RequestSignature], path: str, now_ms: int) -> str:
     """The header of one call. ``passes``: of one user."""
     user = passes[0].user
     text = _text(user, now_ms, path)
@@ -125,7 +125,7 @@ def read(value: str, path: str) -> Shown:
     return Shown(user=user, at_ms=int(at), text=_text(user, int(at), path), proofs=proofs)
 
 
-def stored_pass(given: Pass) -> StoredKey:
+def stored_pass(given: RequestSignature) -> StoredKey:
     """What a server keeps to check the proofs of ``given``."""
     return stored_of(given.salted, _HASH)
 
@@ -134,7 +134,7 @@ def _text(user: str, at_ms: int, path: str) -> bytes:
     return f"woodpecker call/{user}/{at_ms}/{path}".encode()
 
 
-def _proof(given: Pass, text: bytes) -> bytes:
+def _proof(given: RequestSignature, text: bytes) -> bytes:
     client = hmac.digest(given.salted, b"Client Key", _HASH)
     signature = hmac.digest(sha256(client).digest(), text, _HASH)
     return bytes(a ^ b for a, b in zip(client, signature, strict=True))

@@ -53,7 +53,7 @@ STRATEGIES = tuple(_WISHES)
 """``az`` is the zone of a node, ``rg`` its resource group."""
 
 
-class Standing(IntEnum):
+class NodeFitness(IntEnum):
     """How a node may be used; lower is better."""
 
     FINE = 0
@@ -71,7 +71,7 @@ class Candidate:
     incarnation: str = ""
     zone: str = ""
     group: str = ""
-    standing: Standing = Standing.FINE
+    standing: NodeFitness = NodeFitness.FINE
     pressure: int = 0  # as in Appended
     unsealed_bytes: int = 0
     unsealed_segments: int = 0
@@ -160,7 +160,7 @@ def choose(
         chances: a number in [0, 1) for each candidate, drawn by the caller.
     """
     ranked = _ranked(candidates, chances)
-    for limit in (Standing.FINE, Standing.AVOIDED, Standing.DRAINING, Standing.FULL):
+    for limit in (NodeFitness.FINE, NodeFitness.AVOIDED, NodeFitness.DRAINING, NodeFitness.FULL):
         usable = [c for c in ranked if c.standing <= limit]
         for size in _sizes(rule.replicas, len(usable)):
             chosen = _placed(usable, size, rule)
@@ -179,9 +179,9 @@ def is_better_known(
     ``choose`` has just chosen, whatever the chances were.
     """
     known = {(c.node, c.incarnation): c for c in candidates}
-    now = [known.get(member, Candidate(node="", standing=Standing.OUT)) for member in members]
+    now = [known.get(member, Candidate(node="", standing=NodeFitness.OUT)) for member in members]
     if len(now) >= rule.replicas and all(
-        c.standing is Standing.FINE and not c.pressure for c in now
+        c.standing is NodeFitness.FINE and not c.pressure for c in now
     ):
         return False  # as it is nearly always: asked often, by every open segment
     stay = [0.0 if (c.node, c.incarnation) in members else 0.5 for c in candidates]
@@ -189,13 +189,13 @@ def is_better_known(
     if isinstance(best, str):
         return False
     worst, best_worst = (max(c.standing for c in chosen) for chosen in (now, best))
-    if any(c.standing is Standing.DRAINING for c in now) and best_worst < Standing.DRAINING:
+    if any(c.standing is NodeFitness.DRAINING for c in now) and best_worst < NodeFitness.DRAINING:
         return True
     if len(best) != len(now):
         return len(best) > len(now) and best_worst <= worst
     if best_worst != worst:
         return best_worst < worst
-    return worst is Standing.FINE and _pressed(best) < _pressed(now)
+    return worst is NodeFitness.FINE and _pressed(best) < _pressed(now)
 
 
 def _pressed(members: Sequence[Candidate]) -> int:
@@ -365,14 +365,14 @@ def _path(
 
 
 def _refusal(candidates: Sequence[Candidate], rule: Rule) -> str:
-    usable = sorted(c.node for c in candidates if c.standing < Standing.OUT)
-    wrong = [f"{c.node} {c.why}".rstrip() for c in candidates if c.standing is Standing.OUT]
+    usable = sorted(c.node for c in candidates if c.standing < NodeFitness.OUT)
+    wrong = [f"{c.node} {c.why}".rstrip() for c in candidates if c.standing is NodeFitness.OUT]
     text = f"no {LEAST_MEMBERS} LogStore nodes can be used"
     if len(usable) >= LEAST_MEMBERS:
         places = ", ".join(
             f"{c.node} (zone {c.zone or '-'}, group {c.group or '-'})"
             for c in sorted(candidates, key=lambda c: c.node)
-            if c.standing < Standing.OUT
+            if c.standing < NodeFitness.OUT
         )
         text = f"{rule.text}: no {LEAST_MEMBERS} nodes fit, of {places}"
     elif usable:

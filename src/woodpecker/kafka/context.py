@@ -12,7 +12,7 @@ from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class Brokers(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tools:
+class RequestContext:
     """See the module; of one connection.
 
     ``auto_create``: topics make themselves when a client asks for them.
@@ -54,7 +54,7 @@ class Tools:
     groups: Groups
     coordinator: Coordinator
     brokers: Brokers
-    guard: Guard
+    guard: Authorizer
     auto_create: bool = True
     limit_log: LimitLog = field(default_factory=LimitLog)
 

@@ -17,11 +17,11 @@ from woodpecker.kafka.api import (
     topics,
 )
 from woodpecker.kafka.connection import HangUp
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.wire import acls_api, groups_api, records_api, session_api, topics_api
 from woodpecker.kafka.wire.frames import Request, versions_offered
 
-Answer = Callable[[Tools, Any], Awaitable[object]]
+Answer = Callable[[RequestContext, Any], Awaitable[object]]
 
 
 _ANSWERS: dict[type[Any], Answer] = {
@@ -56,7 +56,7 @@ _ANSWERS: dict[type[Any], Answer] = {
 _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest)
 
 
-async def answer(tools: Tools, request: Request) -> object:
+async def answer(tools: RequestContext, request: Request) -> object:
     """The body of the answer, ``Later`` or ``Silence``. Raises: HangUp."""
     if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
         return versions_offered(request)

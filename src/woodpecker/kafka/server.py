@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.connection import BUFFER_BYTES, Answer, KafkaConnection
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import Session
 from woodpecker.runtime.runtime import Runtime
@@ -93,7 +93,7 @@ class KafkaServer:
             bound.append(replace(listener, port=server.sockets[0].getsockname()[1]))
         return bound
 
-    async def serve(self, tools: Tools) -> None:
+    async def serve(self, tools: RequestContext) -> None:
         """Answer from now on."""
         self._tools = tools
         self._unwatch = tools.guard.watch(self._look_again)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from woodpecker.kafka.ports import Connection
-from woodpecker.streaming.auth.authorizer import Caller, ScramLogin
+from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,7 +33,7 @@ class Session:
     client: str = ""
     version: int = 0
     too_large: str = ""
-    caller: Caller | None = None
+    caller: Principal | None = None
     is_private: bool = False
     mechanism: str = ""
     scram: ScramLogin | None = None

@@ -1,6 +1,6 @@
 """Ports between a node, which holds copies, and its keeper, which knows the cluster around it.
 
-``Keeper`` is implemented by ``maintenance.py`` with a client of its own, ``Holder`` by the node.
+``Maintenance`` is implemented by ``maintenance.py`` with a client of its own, ``Holder`` by the node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from woodpecker.core.proofs import Proof
 from woodpecker.core.replica import Identity
 
 
-class Keeper(Protocol):
+class Maintenance(Protocol):
     """Looks after what a node holds: seals it, finds out what may go."""
 
     def tell(self, name: str) -> None:

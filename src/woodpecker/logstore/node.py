@@ -39,7 +39,7 @@ from woodpecker.core.node_disk import Progress
 from woodpecker.core.replica import Identity, new_floor
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.logstore.answers import by_error
-from woodpecker.logstore.base import HeldSegment, Keeper, Unsealed
+from woodpecker.logstore.base import HeldSegment, Maintenance, Unsealed
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.copies import HeldLog
 from woodpecker.logstore.disk import Disk
@@ -106,7 +106,7 @@ class Node:
         self._runtime = runtime
         self._settings = settings
         self._observer = observer
-        self._keeper: Keeper | None = None
+        self._keeper: Maintenance | None = None
         self._stopped = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._serve: dict[type, Serve] = {
@@ -163,7 +163,7 @@ class Node:
         node._report(replayed.damage)
         return node
 
-    def attach(self, keeper: Keeper) -> None:
+    def attach(self, keeper: Maintenance) -> None:
         """From now on ``keeper`` is told of logs that appear here and of segments that are fenced."""
         self._keeper = keeper
 
@@ -340,7 +340,7 @@ class Node:
             raise InvalidRequest(f"limit={request.limit}: ask for at least one segment")
         _reply_json(responder, self.segments(request.log_id, request.segment_id, request.limit))
 
-    def _needed_keeper(self) -> Keeper:
+    def _needed_keeper(self) -> Maintenance:
         if self._keeper is None:
             raise Unavailable(f"node {self.identity.node} has no object store yet; try again")
         return self._keeper

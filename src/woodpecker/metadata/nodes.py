@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from woodpecker.core import membership
 from woodpecker.core.manifest import Ensemble, Manifest, Member
 from woodpecker.core.membership import GAP_LIMIT_MS, NodeRecord, NodeState, Sighting
-from woodpecker.core.placement import Candidate, Rule, Standing, choose, is_better_known, rule_of
+from woodpecker.core.placement import Candidate, NodeFitness, Rule, choose, is_better_known, rule_of
 from woodpecker.core.quorum import ack_quorum
 from woodpecker.errors import Closed, Unavailable, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
@@ -218,22 +218,22 @@ class NodeDirectory:
     ) -> Candidate:
         sighting, load = self._sightings[record.node], record.load
         pressure = self._pressure.get(record.node, load.pressure)
-        standing, why = Standing.FINE, ""
+        standing, why = NodeFitness.FINE, ""
         if avoid or _is_avoided(sighting, now_ms, failing_ms):
-            standing, why = Standing.AVOIDED, "failed lately"
+            standing, why = NodeFitness.AVOIDED, "failed lately"
         if record.state is NodeState.DRAINING:
-            standing, why = Standing.DRAINING, "is draining"
+            standing, why = NodeFitness.DRAINING, "is draining"
         if pressure > 1:
-            standing, why = Standing.FULL, "has no room"
+            standing, why = NodeFitness.FULL, "has no room"
         if record.state is NodeState.DRAINED:
-            standing, why = Standing.OUT, "is drained"
+            standing, why = NodeFitness.OUT, "is drained"
         if sighting.silent_ms >= record.dead_after_ms:
             standing, why = (
-                Standing.OUT,
+                NodeFitness.OUT,
                 f"has been silent for {record.dead_after_ms / 1000:.0f} s or more",
             )
         if not record.is_up:
-            standing, why = Standing.OUT, "was stopped"
+            standing, why = NodeFitness.OUT, "was stopped"
         return Candidate(
             node=record.node,
             incarnation=record.incarnation,

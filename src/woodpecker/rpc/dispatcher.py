@@ -37,7 +37,7 @@ class Load:
         self.bytes = 0
 
 
-class Desk:
+class Dispatcher:
     """Requests of one connection that the handler has and has not answered.
 
     Args:
@@ -76,7 +76,7 @@ class Desk:
         weight = REQUEST_COST_BYTES + len(payload) if number else 0
         self.unanswered_bytes += weight
         self._load.bytes += weight
-        answer = DeskResponder(self, number, weight)
+        answer = DispatchResponder(self, number, weight)
         try:
             self._handler.handle(message, payload, answer)  # type: ignore[arg-type]  # seen above
         except Exception as error:  # noqa: BLE001  whatever it is: this connection goes on
@@ -105,7 +105,7 @@ class Desk:
         self.unanswered_bytes = 0
         self._is_closed = True
 
-    def _failed(self, message: AnyMessage, error: Exception, answer: DeskResponder) -> None:
+    def _failed(self, message: AnyMessage, error: Exception, answer: DispatchResponder) -> None:
         if not isinstance(error, WoodpeckerError):
             asyncio.get_running_loop().call_exception_handler(
                 {"message": f"a node could not serve {type(message).__name__}", "exception": error}
@@ -114,12 +114,12 @@ class Desk:
             answer.reply(_refusal(error))
 
 
-class DeskResponder:
+class DispatchResponder:
     """``Responder`` of one request."""
 
     __slots__ = ("_desk", "_number", "_weight", "is_done")
 
-    def __init__(self, desk: Desk, number: int, weight: int) -> None:
+    def __init__(self, desk: Dispatcher, number: int, weight: int) -> None:
         self._desk = desk
         self._number = number
         self._weight = weight

@@ -18,7 +18,7 @@ class _Guest(NamedTuple):
     since_ms: float
 
 
-class Porch:
+class HandshakeLimiter:
     """See the module. One event loop."""
 
     def __init__(self, runtime: Runtime, most: int, patience_ms: int) -> None:

@@ -16,8 +16,8 @@ from woodpecker.errors import Corrupt, InvalidRequest, Overloaded, Unavailable
 from woodpecker.observability.refusals import Refusals
 from woodpecker.rpc import hello
 from woodpecker.rpc.base import Handler
-from woodpecker.rpc.dispatcher import Desk, Load
-from woodpecker.rpc.handshake_limiter import Porch
+from woodpecker.rpc.dispatcher import Dispatcher, Load
+from woodpecker.rpc.handshake_limiter import HandshakeLimiter
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_stream import Stream
@@ -52,7 +52,9 @@ class TcpServer:
         self._scratch = memoryview(bytearray(SCRATCH_BYTES))
         self._connections: dict[Connection, None] = {}
         self.starved: dict[Connection, None] = {}  # wait for the others' requests to be answered
-        self._porch = Porch(runtime, settings.max_half_open, settings.half_open_patience_ms)
+        self._porch = HandshakeLimiter(
+            runtime, settings.max_half_open, settings.half_open_patience_ms
+        )
         self._hellos: dict[asyncio.Task[None], None] = {}
         self._listener: socket.socket | None = None
         self._accepting: asyncio.Task[None] | None = None
@@ -222,7 +224,7 @@ class Connection:
     def __init__(self, server: TcpServer, scratch: memoryview, host: str) -> None:
         self._server = server
         self._host = host
-        self._desk = Desk(server.handler, self._send, self._relieved, server.load)
+        self._desk = Dispatcher(server.handler, self._send, self._relieved, server.load)
         self.stream = Stream(self, server.settings, self._desk.allocate, scratch)
         self.stream.parser.max_meta_bytes = hello.MAX_HELLO_BYTES
         self.stream.parser.max_payload_bytes = 0

@@ -14,16 +14,16 @@ from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
-from woodpecker.streaming.auth.audit import Trail
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.audit import AuditLog
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import AssignmentServer, Dialer
-from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import Proven
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer
@@ -80,11 +80,11 @@ class Member:
         env = client.environment
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
         records = StreamRecords(env.catalog.store, env.runtime)
-        self._ears = Ears(records, dialer, address, leads=self._leads)
+        self._ears = ReachabilityProbe(records, dialer, address, leads=self._leads)
         name = f"stream/{roles.node or COORDINATOR}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, name)
-        self.guard = Guard(keyring or Keyring(runtime=env.runtime), env.runtime)
-        self._trail = Trail(client, env.runtime, roles.node or f"coordinator@{address}")
+        self.guard = Authorizer(keyring or Keyring(runtime=env.runtime), env.runtime)
+        self._trail = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.guard.on_event = self._trail.add
         self._access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
         self.coordinator: Coordinator | None = None
@@ -137,7 +137,7 @@ class Member:
         try:
             proof = await self._proofs.give()
         except WoodpeckerError as error:
-            raise Refused(Refusal(kind=Class.UNAVAILABLE, message=str(error))) from error
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=str(error))) from error
         return Proven(process=proof.process, token=proof.token)
 
     async def start(self) -> None:

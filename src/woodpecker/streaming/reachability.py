@@ -8,17 +8,20 @@ from itertools import islice
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Reach, Reached
 
 ANSWER_MS = 2_000
 WITNESSES = 100  # more are not asked
-NOT_THERE = (Class.UNAVAILABLE, Class.UNKNOWN)  # whoever refuses for another reason is there
+NOT_THERE = (
+    ErrorCode.UNAVAILABLE,
+    ErrorCode.UNKNOWN,
+)  # whoever refuses for another reason is there
 
 
-class Ears:
+class ReachabilityProbe:
     """See the module. Any number of tasks.
 
     Args:
@@ -70,10 +73,10 @@ class Ears:
                 leader = (await self._records.load(COORDINATOR)).record
                 known = {*await self._on_record(), "" if leader is None else leader.address}
             except WoodpeckerError as error:
-                raise Refused(Refusal(kind=Class.UNAVAILABLE, message=str(error))) from error
+                raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=str(error))) from error
             if request.address not in known:
                 text = f"{request.address} is not on record as the address of a member"
-                raise Refused(Refusal(kind=Class.INVALID, message=text))
+                raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         is_there = not request.address or (await self.reach(request.address)).is_there
         return Reached(is_there=is_there, leads=self._leads())
 

@@ -20,7 +20,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
-from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Prove, Request
@@ -143,19 +143,19 @@ class ProvenDialer:
             return error
         except WoodpeckerError as error:
             text = f"whether {address} has our store cannot be seen now: {error}"
-            return Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+            return Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         text = (
             f"the process at {address} has another store, of which this one may be a copy: "
             "it is not used"
         )
-        return Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+        return Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
 
     async def has_our_store(self, endpoint: Endpoint) -> bool:
         """Ask whoever is there now; an endpoint of the dialer below. Raises: Refused, Unavailable."""
         try:
             proven = await endpoint.call(Prove(), timeout_ms=PROOF_TIMEOUT_MS)
         except Refused as error:
-            if error.refusal.kind is Class.INVALID:  # it is too old to know the question
+            if error.refusal.kind is ErrorCode.INVALID:  # it is too old to know the question
                 return await self._beats(endpoint.address)
             raise
         proof = Proof(process=proven.process, token=proven.token)
@@ -204,7 +204,7 @@ class _Endpoint:
         try:
             return await word
         except Refused as error:
-            if error.refusal.kind in (Class.UNKNOWN, Class.UNAVAILABLE):
+            if error.refusal.kind in (ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE):
                 self._dialer.forget(self.address)
             raise
 
@@ -246,4 +246,4 @@ class _Stream(Generic[Out, In]):
 
 def _ended(address: str) -> Refused:
     text = f"{address} is not asked any more: this process ends"
-    return Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+    return Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))

@@ -4,13 +4,13 @@ import pytest
 from tests.unit.kafka.memory_log import MemoryLog
 
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.kafka.session import Session
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import Rules
 
 
@@ -35,7 +35,7 @@ async def address(log, rules):
     coordinator = Coordinator(runtime, log, first_wait_ms=0)
     coordinator.start()
     await server.serve(
-        Tools(
+        RequestContext(
             session=Session(listener="", host=""),
             runtime=runtime,
             topics=log,
@@ -43,7 +43,7 @@ async def address(log, rules):
             groups=log,
             coordinator=coordinator,
             brokers=log,
-            guard=Guard(Keyring(runtime=runtime), runtime, rules),
+            guard=Authorizer(Keyring(runtime=runtime), runtime, rules),
         )
     )
     yield f"{bound.host}:{bound.port}"

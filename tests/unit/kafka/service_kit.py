@@ -14,7 +14,7 @@ from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.context import BrokerAddress, Tools
+from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.session import Session
@@ -145,7 +145,7 @@ class Service:
         ask = functools.partial(ask_home, env)
         groups = LedGroups(self.node, self.records, env.routing.owner, ask)
         self.server = KafkaServer(self.runtime)
-        self.tools = Tools(
+        self.tools = RequestContext(
             session=Session(listener="", host=""),
             runtime=self.runtime,
             topics=ChannelTopics(env),

@@ -9,7 +9,7 @@ from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.coordinator.changing import Changes
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -158,7 +158,7 @@ async def test_setting_compact_undoes_an_interrupted_change_to_delete(monkeypatc
 
     async def crash_at_the_first_partition(self, record, age_s):
         if not record.topic:
-            raise Refused(Refusal(kind=Class.INVALID, message="the coordinator has crashed"))
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message="the coordinator has crashed"))
         await tell_leader(self, record, age_s)
 
     async with a_service() as service:

@@ -16,7 +16,7 @@ from woodpecker.codec import kafka_compression
 from woodpecker.codec import kafka_records as records
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.kafka import connection
-from woodpecker.kafka.backend.fetcher import Fetching
+from woodpecker.kafka.backend.fetcher import BatchFetcher
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
@@ -221,7 +221,7 @@ async def test_damage_reaches_the_consumer_and_the_log(monkeypatch, caplog):
         client = service.connect()
         await client.create("t")
         await client.produce("t", batch(b"a"))
-        monkeypatch.setattr(Fetching, "at_tail", damaged)
+        monkeypatch.setattr(BatchFetcher, "at_tail", damaged)
         for _ in range(2):
             assert (await fetch(client, 0)).error_code == Error.CORRUPT_MESSAGE
         assert caplog.text.count("block 7 has a wrong checksum") == 1

@@ -33,7 +33,7 @@ from woodpecker.codec.messages import (
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.rpc import hello
 from woodpecker.rpc.credentials import Access, make_access
-from woodpecker.rpc.handshake_limiter import Porch
+from woodpecker.rpc.handshake_limiter import HandshakeLimiter
 from woodpecker.rpc.keyring import LOOK_MS
 from woodpecker.rpc.tcp import serve, split_address
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
@@ -214,7 +214,7 @@ async def test_the_address_with_most_silent_connections_gives_way():
     async def silent():
         await asyncio.Event().wait()
 
-    porch = Porch(RUNTIME, most=3, patience_ms=0)
+    porch = HandshakeLimiter(RUNTIME, most=3, patience_ms=0)
     tasks = [asyncio.create_task(silent()) for _ in range(3)]
     for task, host in zip(tasks, ("alone", "busy", "busy"), strict=True):
         porch.enter(task, host)

@@ -397,7 +397,7 @@ async def test_small_blocks_meet_zeros_and_zeros_never_meet_blocks(store, direct
 
 async def test_zeros_that_come_late_are_not_written(tmp_path, monkeypatch):
     file = DataFile.open(tmp_path / "data", os.O_RDWR | os.O_CREAT)
-    room = file_append.Room(file, Threads("test", 1))
+    room = file_append.Preallocation(file, Threads("test", 1))
     zeros = file_append.ZeroAhead(file, room, Threads("test", 1))
     room.ensure(1 << 20)
     asked: list[Any] = []

@@ -10,7 +10,7 @@ import pytest
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core import users
@@ -37,7 +37,7 @@ async def service(names):
         member = Member(store, network.dialer("n"), roles, address="n", settings=SETTINGS)
         server = network.serve("n", member.services)
         await member.start()
-        as_ann = network.dialer("ann", Caller(who=Who(user="ann")))
+        as_ann = network.dialer("ann", Principal(who=Who(user="ann")))
         try:
             async with (
                 StreamingClient(as_ann, ["n"], runtime=runtime) as ann,

@@ -10,10 +10,10 @@ import woodpecker as wp
 from woodpecker.errors import Unavailable
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.auth.audit import Trail
+from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.core.events import Event
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -65,7 +65,7 @@ async def test_who_waits_for_a_proof_is_refused_and_not_cancelled_when_the_proce
     await dialer.end()
     (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
     assert isinstance(outcome, Refused)
-    assert outcome.refusal.kind is Class.UNAVAILABLE
+    assert outcome.refusal.kind is ErrorCode.UNAVAILABLE
     await server.close()
 
 
@@ -74,7 +74,7 @@ async def test_an_event_after_the_trail_was_closed_goes_to_the_process_log(
     tmp_path, caplog, refused
 ):
     async with wp.connect(str(tmp_path), background=False) as client:
-        trail = Trail(client, SystemRuntime(), "n0")
+        trail = AuditLog(client, SystemRuntime(), "n0")
         await trail.close()
         before = asyncio.all_tasks()
         trail.add(Event(who="ann", what="delete channel", name="orders", refused=refused))

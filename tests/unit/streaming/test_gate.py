@@ -8,11 +8,11 @@ import pytest
 
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import ports, requests
-from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import MEMBER, Rules, Who
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 CHANNELS = [
@@ -26,12 +26,12 @@ GIVEN: dict[str, Any] = {
 }  # fmt: skip
 
 
-def guard_with(*grants: str) -> Guard:
+def guard_with(*grants: str) -> Authorizer:
     """Of the user ann, who may read and manage the names given."""
     rights = [users.make_grant(right, names) for right in ("read", "manage") for names in grants]
     rules = users.with_user(Rules(), "ann", grants=rights)
     runtime = VirtualRuntime()
-    return Guard(Keyring(runtime=runtime), runtime, rules)
+    return Authorizer(Keyring(runtime=runtime), runtime, rules)
 
 
 async def answer(request: Any) -> Any:
@@ -45,9 +45,9 @@ async def answer(request: Any) -> Any:
     return "done"
 
 
-async def ask(guard: Guard, request: Any, who: Who = ANN) -> Any:
-    caller = Caller(who=who)
-    CALLER.set(caller)
+async def ask(guard: Authorizer, request: Any, who: Who = ANN) -> Any:
+    caller = Principal(who=who)
+    PRINCIPAL.set(caller)
     return await ask_as(guard, caller, request, answer)
 
 
@@ -74,7 +74,7 @@ async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) ->
     try:
         found = await ask(guard, made(kind))
     except Refused as error:
-        assert error.refusal.kind in (Class.DENIED, Class.NOT_FOUND)  # noqa: PT017  some are answered
+        assert error.refusal.kind in (ErrorCode.DENIED, ErrorCode.NOT_FOUND)  # noqa: PT017  some are answered
     else:
         assert kind in (requests.Locate, requests.ListChannels, requests.GetBroadcast)
         assert "b." not in str(found)
@@ -83,7 +83,7 @@ async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) ->
 
 @on_virtual_time
 async def test_a_list_has_what_one_may_know_of() -> None:
-    async def names(guard: Guard, **asked: Any) -> list[str]:
+    async def names(guard: Authorizer, **asked: Any) -> list[str]:
         found = await ask(guard, requests.ListChannels(**asked))
         return [channel.name for channel in found.channels]
 
@@ -100,5 +100,5 @@ async def test_a_list_has_what_one_may_know_of() -> None:
 async def test_a_user_is_asked_to_wait_until_the_rules_were_read(request_):
     runtime = VirtualRuntime()
     with pytest.raises(Refused) as refused:
-        await ask(Guard(Keyring(runtime=runtime), runtime), request_)
-    assert refused.value.refusal.kind is Class.UNAVAILABLE
+        await ask(Authorizer(Keyring(runtime=runtime), runtime), request_)
+    assert refused.value.refusal.kind is ErrorCode.UNAVAILABLE

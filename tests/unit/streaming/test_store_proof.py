@@ -9,7 +9,7 @@ from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Done, Proven
 from woodpecker.streaming.store_proof import ProvenDialer
@@ -65,7 +65,7 @@ async def test_one_with_another_store_hears_nothing_but_the_question() -> None:
     endpoint = town.endpoint(MemoryMetadata(town.runtime))
     with pytest.raises(Refused, match="has another store") as caught:
         await endpoint.call(DescribeCluster())
-    assert caught.value.refusal.kind is Class.UNAVAILABLE
+    assert caught.value.refusal.kind is ErrorCode.UNAVAILABLE
     with pytest.raises(Refused, match="has another store"):
         await endpoint.discover().receive()
     assert town.coordinator.asked == 0

@@ -10,7 +10,7 @@ import pytest
 
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import requests
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.transport.services import Services, StreamKind
@@ -25,7 +25,7 @@ def guarded(served):
         assign=serve, discover=serve, produce=serve, consume=serve, status=serve
     )
     runtime = VirtualRuntime()
-    guard = Guard(Keyring(runtime=runtime), runtime, users.with_user(Rules(), "ann"))
+    guard = Authorizer(Keyring(runtime=runtime), runtime, users.with_user(Rules(), "ann"))
     return Services(handler=server, manager=server, assignment=server, guard=guard)
 
 

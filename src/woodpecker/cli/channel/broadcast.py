@@ -14,7 +14,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_desk
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.streaming.requests import BroadcastInfo, Request
 
 Key = Annotated[
@@ -75,7 +75,7 @@ def list_broadcasts(ctx: typer.Context) -> None:
     """List unfinished broadcasts: pending ones, and parked ones that need a decision."""
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> list[BroadcastInfo]:
+    async def work(desk: AdminClient) -> list[BroadcastInfo]:
         from woodpecker.streaming.requests import ListBroadcasts
 
         return list((await desk.ask(ListBroadcasts(), "list broadcasts")).broadcasts)
@@ -116,7 +116,7 @@ def _ask(
 ) -> None:
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> BroadcastInfo:
+    async def work(desk: AdminClient) -> BroadcastInfo:
         return await desk.ask(request, what, changes=changes)
 
     found = with_desk(session, work)

@@ -20,7 +20,7 @@ from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.streaming.client.channel import Channel as ClientChannel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.requests import Channel, CursorState
@@ -122,7 +122,7 @@ def list_channels(
     """List the channels."""
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> list[Channel]:
+    async def work(desk: AdminClient) -> list[Channel]:
         from woodpecker.streaming.requests import ListChannels
 
         found: list[Channel] = []
@@ -149,7 +149,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     """Show a channel: its pchannel, read point and cursors."""
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> dict[str, Any]:
+    async def work(desk: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats
         from woodpecker.streaming.core.records import partition_name
         from woodpecker.streaming.core.topic_attributes import active_settings, settings_of

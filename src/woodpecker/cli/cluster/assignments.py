@@ -14,7 +14,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_desk
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
 Pchannel = Annotated[str, typer.Argument(metavar="PCHANNEL", help="see `assignment list`")]
@@ -45,7 +45,7 @@ def _group() -> None:
     return
 
 
-async def cluster_state(desk: Desk) -> ClusterState:
+async def cluster_state(desk: AdminClient) -> ClusterState:
     """What the coordinator knows of the service."""
     from woodpecker.streaming.requests import DescribeCluster
 
@@ -181,7 +181,7 @@ def add(
 def _do(ctx: typer.Context, request: Request[Any], what: str, said: str) -> None:
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: AdminClient) -> None:
         await desk.ask(request, what, changes=True)
 
     with_desk(session, work)
@@ -201,7 +201,7 @@ def describe_transaction(
     """Show the state of a transaction: open, committed, aborted or unknown."""
     session: Session = ctx.obj
 
-    async def work(desk: Desk) -> TransactionState:
+    async def work(desk: AdminClient) -> TransactionState:
         from woodpecker.streaming.requests import DescribeTransaction
 
         info = await desk.channel(name)

@@ -22,7 +22,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.client.client import Client
     from woodpecker.core.manifest import Segment
     from woodpecker.core.membership import NodeRecord as JournalRecord
@@ -319,7 +319,7 @@ async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) 
     runtime = client.environment.runtime
     until_ms = runtime.monotonic_ms() + MODE_TIMEOUT_MS
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: AdminClient) -> None:
         shown = -1
         while True:
             segments = await open_segments(client, cluster)
@@ -344,7 +344,7 @@ async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) 
     await work_with_desk(*await way_from_store(client, session.access), work)
 
 
-async def _ask_to_roll(desk: Desk, pchannels: Sequence[str]) -> None:
+async def _ask_to_roll(desk: AdminClient, pchannels: Sequence[str]) -> None:
     """Asking again does no harm. Raises: Unavailable."""
     from woodpecker.streaming.requests import Roll
 

@@ -13,7 +13,7 @@ from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
-    from woodpecker.cli.common.stream_session import Desk
+    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.client.client import Client
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
@@ -126,7 +126,7 @@ async def drain(session: Session, client: Client, node: str, *, on: bool, wait: 
     from woodpecker.cli.common.stream_session import way_from_store, work_with_desk
     from woodpecker.streaming.requests import Drain
 
-    async def work(desk: Desk) -> NodeInfo:
+    async def work(desk: AdminClient) -> NodeInfo:
         request = Drain(node=node, draining=on)
         info = await desk.ask(request, f"drain node {node}", changes=True)
         return await _watch(desk, node) if wait and on else info
@@ -161,7 +161,7 @@ async def forget(session: Session, client: Client, node: str) -> None:
         raise InvalidRequest(lives) from None
 
 
-async def _watch(desk: Desk, node: str) -> NodeInfo:
+async def _watch(desk: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
     from woodpecker.cli.cluster.assignments import cluster_state
     from woodpecker.runtime.runtime import SystemRuntime

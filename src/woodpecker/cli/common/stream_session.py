@@ -57,7 +57,7 @@ def with_streaming(
     return run(main())
 
 
-def with_desk(session: Session, work: Callable[[Desk], Awaitable[T]]) -> T:
+def with_desk(session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
     """Run ``work`` with the means to ask coordinator and owners."""
 
     async def main() -> T:
@@ -70,7 +70,7 @@ def with_desk(session: Session, work: Callable[[Desk], Awaitable[T]]) -> T:
 async def work_with_desk(
     addresses: list[str],
     access: Access,
-    work: Callable[[Desk], Awaitable[T]],
+    work: Callable[[AdminClient], Awaitable[T]],
     *,
     is_named: bool = False,
 ) -> T:
@@ -81,7 +81,7 @@ async def work_with_desk(
     runtime = SystemRuntime()
     dialer = make_dialer(runtime, access)
     try:
-        desk = Desk(dialer, addresses, runtime)
+        desk = AdminClient(dialer, addresses, runtime)
         try:
             return await _telling(work(desk), desk.routing, is_named=is_named)
         finally:
@@ -132,7 +132,7 @@ async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T
         telling.cancel()
 
 
-class Desk:
+class AdminClient:
     """Asks what users of channels need not ask."""
 
     def __init__(self, dialer: Dialer, addresses: list[str], runtime: Runtime) -> None:

@@ -7,7 +7,7 @@ from enum import IntEnum
 from itertools import groupby
 
 from woodpecker.kafka.api.login import note
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.wire.acls_api import (
     Acl,
     AclResource,
@@ -15,7 +15,7 @@ from woodpecker.kafka.wire.acls_api import (
     DescribeAclsResponse,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.access import Grant, Right, Rules
 
 ANY, ALLOW = 1, 3
@@ -60,13 +60,13 @@ _MEANING = {
 _Place = tuple[Resource, str, Pattern]
 
 
-async def describe(tools: Tools, request: DescribeAclsRequest) -> DescribeAclsResponse:
+async def describe(tools: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse:
     """All that fit the question, for those who may operate the service."""
     guard = tools.guard
     if guard.is_open or guard.rules is None:
         text = "there are no users: see `woodpecker user`"
         return DescribeAclsResponse(error_code=Error.SECURITY_DISABLED, error_message=text)
-    refusal = guard.refusal(Right.OPERATE, "", tools.session.caller or Caller())
+    refusal = guard.refusal(Right.OPERATE, "", tools.session.caller or Principal())
     if refusal is not None:
         note(tools, "list grants", "", refused=refusal.message)
         code = Error.CLUSTER_AUTHORIZATION_FAILED

@@ -9,7 +9,7 @@ from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_er
 from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import Later
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import Beat, Group, Member, may_commit
@@ -40,7 +40,7 @@ from woodpecker.kafka.wire.groups_api import (
     PartitionError,
     TopicErrors,
 )
-from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.groups import Committed
 
 METADATA_MAX_BYTES = 4096
@@ -55,7 +55,7 @@ def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:
 # --------------------------------------------------------------------------------------- commits
 
 
-async def commit(tools: Tools, request: OffsetCommitRequest) -> OffsetCommitResponse:
+async def commit(tools: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse:
     """Durable when it is answered."""
     asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
     errors: dict[tuple[str, int], Error] = {}
@@ -93,7 +93,7 @@ def _committed(one: CommittedPartition) -> Committed:
 
 
 async def _write(
-    tools: Tools, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
+    tools: RequestContext, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
 ) -> Error:
     """Raises: Refused."""
     if not request.group_id:
@@ -136,7 +136,7 @@ def _errors(
     ]
 
 
-async def fetch(tools: Tools, request: OffsetFetchRequest) -> Later:
+async def fetch(tools: RequestContext, request: OffsetFetchRequest) -> Later:
     """What was committed; without topics: all of it. Nothing committed is offset -1 and no error.
 
     Any member answers, and goes on asking while a home moves or the store is away: after an error librdkafka would
@@ -146,7 +146,7 @@ async def fetch(tools: Tools, request: OffsetFetchRequest) -> Later:
     return Later(iter([task]), task.result)
 
 
-async def _fetch(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:
+async def _fetch(tools: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
     until_ms, attempt = tools.runtime.monotonic_ms() + PATIENCE_MS, 0
     while True:
         try:
@@ -165,7 +165,7 @@ def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
     )
 
 
-async def _look_up(tools: Tools, request: OffsetFetchRequest) -> OffsetFetchResponse:
+async def _look_up(tools: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
     """Raises: Refused."""
     check_group(tools, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
@@ -213,9 +213,9 @@ def _fetched(
 # -------------------------------------------------------------------------------- administration
 
 
-async def list_groups(tools: Tools, _: ListGroupsRequest) -> ListGroupsResponse:
+async def list_groups(tools: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
     """Those at home here; clients ask every broker."""
-    groups, caller = [], tools.session.caller or Caller()
+    groups, caller = [], tools.session.caller or Principal()
     access = GroupAccess(tools)
     try:
         await access.load()
@@ -234,7 +234,9 @@ async def list_groups(tools: Tools, _: ListGroupsRequest) -> ListGroupsResponse:
     return ListGroupsResponse(groups=groups)
 
 
-async def describe_groups(tools: Tools, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
+async def describe_groups(
+    tools: RequestContext, request: DescribeGroupsRequest
+) -> DescribeGroupsResponse:
     """One that is not there is dead, as Kafka says, and so is one that is hidden from the client."""
     groups, access = [], GroupAccess(tools)
     for name in request.groups:
@@ -276,7 +278,9 @@ def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
     ]
 
 
-async def delete_groups(tools: Tools, request: DeleteGroupsRequest) -> DeleteGroupsResponse:
+async def delete_groups(
+    tools: RequestContext, request: DeleteGroupsRequest
+) -> DeleteGroupsResponse:
     """Only groups without members."""
     results, access = [], GroupAccess(tools)
     for name in request.groups_names:
@@ -288,7 +292,7 @@ async def delete_groups(tools: Tools, request: DeleteGroupsRequest) -> DeleteGro
     return DeleteGroupsResponse(results=results)
 
 
-async def _delete(tools: Tools, name: str, access: GroupAccess) -> Error:
+async def _delete(tools: RequestContext, name: str, access: GroupAccess) -> Error:
     running = await _proven(tools, name, access)
     stored = running.log.groups.get(name)
     if not access.reads_all(running.group, stored):
@@ -305,7 +309,7 @@ async def _delete(tools: Tools, name: str, access: GroupAccess) -> Error:
     return Error.NONE
 
 
-async def _proven(tools: Tools, name: str, access: GroupAccess) -> RunningGroup:
+async def _proven(tools: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
     """The group as it surely is now. Await nothing between looking at it and changing it. Raises: Refused."""
     check_group(tools, name)
     await access.load()
@@ -313,7 +317,9 @@ async def _proven(tools: Tools, name: str, access: GroupAccess) -> RunningGroup:
     return tools.coordinator.find(name)
 
 
-async def delete_offsets(tools: Tools, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
+async def delete_offsets(
+    tools: RequestContext, request: OffsetDeleteRequest
+) -> OffsetDeleteResponse:
     """Committed offsets of some partitions, in topics to which no member of the group subscribes."""
     name, access = request.group_id, GroupAccess(tools)
     try:
@@ -335,7 +341,10 @@ async def delete_offsets(tools: Tools, request: OffsetDeleteRequest) -> OffsetDe
 
 
 def _deletion_errors(
-    tools: Tools, request: OffsetDeleteRequest, group: Group, known: Mapping[tuple[str, int], int]
+    tools: RequestContext,
+    request: OffsetDeleteRequest,
+    group: Group,
+    known: Mapping[tuple[str, int], int],
 ) -> dict[tuple[str, int], Error]:
     errors = {}
     for topic in request.topics:

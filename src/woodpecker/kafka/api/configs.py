@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.api.topics import DEFAULT_PARTITIONS, warn_of_caveats
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import Reason, Refused, Topic
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
 from woodpecker.kafka.wire.topics_api import (
@@ -39,7 +39,7 @@ OF_BROKERS = {
 
 
 async def describe_configs(
-    tools: Tools, request: DescribeConfigsRequest
+    tools: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
     """Of topics and brokers."""
     results = []
@@ -55,7 +55,9 @@ async def describe_configs(
     return DescribeConfigsResponse(results=results)
 
 
-async def _settings(tools: Tools, asked: AskedResource, *, synonyms: bool) -> list[SettingResponse]:
+async def _settings(
+    tools: RequestContext, asked: AskedResource, *, synonyms: bool
+) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
         topic = await _topic(tools, asked.resource_name)
         shown = _shown(SETTINGS, topic.settings, OF_TOPIC)
@@ -77,7 +79,7 @@ async def _settings(tools: Tools, asked: AskedResource, *, synonyms: bool) -> li
     return chosen
 
 
-async def _topic(tools: Tools, name: str) -> Topic:
+async def _topic(tools: RequestContext, name: str) -> Topic:
     found = await tools.topics.find([name])
     if not found:
         raise Refused(Reason.GONE, f"there is no topic {name}")
@@ -100,7 +102,9 @@ def _shown(
     ]
 
 
-async def change_configs(tools: Tools, request: ChangeConfigsRequest) -> AlterConfigsResponse:
+async def change_configs(
+    tools: RequestContext, request: ChangeConfigsRequest
+) -> AlterConfigsResponse:
     """Change single settings; the others stay."""
     responses = []
     for resource in request.resources:
@@ -123,7 +127,9 @@ def _changed(change: SettingChange) -> str | None:
     return change.value if change.config_operation == SET else None
 
 
-async def alter_configs(tools: Tools, request: AlterConfigsRequest) -> AlterConfigsResponse:
+async def alter_configs(
+    tools: RequestContext, request: AlterConfigsRequest
+) -> AlterConfigsResponse:
     """Change all settings; what is not named goes back to its default."""
     responses = []
     for resource in request.resources:
@@ -144,7 +150,7 @@ async def alter_configs(tools: Tools, request: AlterConfigsRequest) -> AlterConf
 
 
 async def _configure(
-    tools: Tools,
+    tools: RequestContext,
     answer: AlteredResourceResponse,
     changes: Mapping[str, str | None],
     *,

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.api.login import open_partition
 from woodpecker.kafka.api.refusals import fetch_error_of
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import Fetched, Partition, Refused, StoredBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -41,7 +41,7 @@ class _Asked:
     is_due: bool = True
 
 
-async def fetch(tools: Tools, request: FetchRequest) -> FetchResponse:
+async def fetch(tools: RequestContext, request: FetchRequest) -> FetchResponse:
     """Whole batches of all partitions asked for, in their order; sessions are declined by their id 0."""
     asked = [_Asked(topic.topic, one) for topic in request.topics for one in topic.partitions]
     look = _Look(tools, request, asked)
@@ -63,7 +63,7 @@ async def fetch(tools: Tools, request: FetchRequest) -> FetchResponse:
 class _Look:
     """Looks until there is enough, something is wrong, or the time is over."""
 
-    def __init__(self, tools: Tools, request: FetchRequest, asked: list[_Asked]) -> None:
+    def __init__(self, tools: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
         self._tools = tools
         self._asked = asked
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)

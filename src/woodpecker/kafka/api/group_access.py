@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
 from woodpecker.kafka.api.refusals import error_of
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import Group, Member
 from woodpecker.kafka.ports import Reason, Refused
@@ -19,12 +19,12 @@ from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
 
 
-def is_readable(tools: Tools, topic: str) -> bool:
+def is_readable(tools: RequestContext, topic: str) -> bool:
     """Whether the client may read the topic."""
     return refusal(tools, Right.READ, topic) is None
 
 
-def topic_error(tools: Tools, topic: str) -> Error:
+def topic_error(tools: RequestContext, topic: str) -> Error:
     """The error for a client that asks for offsets in a topic which it may not read; the refusal is audited."""
     try:
         check(tools, Right.READ, topic)
@@ -36,7 +36,7 @@ def topic_error(tools: Tools, topic: str) -> Error:
 class GroupAccess:
     """The decisions of one request. Call ``load`` first; nothing else waits."""
 
-    def __init__(self, tools: Tools) -> None:
+    def __init__(self, tools: RequestContext) -> None:
         self._tools = tools
         # Only the grant "*" fits the name "*". Members and clients of an open service pass too.
         self._is_unlimited = is_readable(tools, "*")
@@ -82,7 +82,7 @@ class GroupAccess:
         return {self._names[vcid] for vcid, _ in offsets if vcid in self._names}
 
 
-async def check_newcomer(tools: Tools, name: str, member_id: str) -> None:
+async def check_newcomer(tools: RequestContext, name: str, member_id: str) -> None:
     """Keep a client from joining a running group that is hidden from it, and from removing its members.
 
     As the group's leader it would learn the topics of the others and could leave them without partitions.

@@ -21,12 +21,12 @@ from woodpecker.kafka.wire.session_api import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
-from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.access import Right
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.context import Tools
+    from woodpecker.kafka.context import RequestContext
 
 PLAIN = "PLAIN"
 
@@ -34,7 +34,7 @@ PLAIN = "PLAIN"
 # ----------------------------------------------------------------------------------------- login
 
 
-async def begin(tools: Tools, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+async def begin(tools: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
     """Which ways there are."""
     session = tools.session
     offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
@@ -46,7 +46,7 @@ async def begin(tools: Tools, request: SaslHandshakeRequest) -> SaslHandshakeRes
 
 
 async def authenticate(
-    tools: Tools, request: SaslAuthenticateRequest
+    tools: RequestContext, request: SaslAuthenticateRequest
 ) -> SaslAuthenticateResponse | Last:
     """A client's next message; a wrong one ends the connection."""
     if not tools.session.mechanism:
@@ -65,14 +65,14 @@ async def authenticate(
     return SaslAuthenticateResponse(auth_bytes=text.encode())
 
 
-def by_certificate(tools: Tools) -> bool:
+def by_certificate(tools: RequestContext) -> bool:
     """Log the client in as the user whom its certificate names. Returns: whether there is such a user."""
     with suppress(refusals.Refused):
         tools.session.caller = tools.guard.admit("", "", names=tools.session.certified)
     return tools.session.caller is not None
 
 
-def _answer(tools: Tools, text: str) -> str:
+def _answer(tools: RequestContext, text: str) -> str:
     """Raises: refusals.Refused."""
     session, guard = tools.session, tools.guard
     if session.mechanism == PLAIN:
@@ -90,16 +90,16 @@ def _answer(tools: Tools, text: str) -> str:
 # ---------------------------------------------------------------------------------------- rights
 
 
-def refusal(tools: Tools, right: Right, topic: str) -> Refused | None:
+def refusal(tools: RequestContext, right: Right, topic: str) -> Refused | None:
     """Why the client may not do that; None: he may."""
-    found = tools.guard.refusal(right, topic, tools.session.caller or Caller())
+    found = tools.guard.refusal(right, topic, tools.session.caller or Principal())
     if found is None:
         return None
-    reasons = {refusals.Class.NOT_FOUND: Reason.GONE, refusals.Class.DENIED: Reason.DENIED}
+    reasons = {refusals.ErrorCode.NOT_FOUND: Reason.GONE, refusals.ErrorCode.DENIED: Reason.DENIED}
     return Refused(reasons.get(found.kind, Reason.LATER), found.message)
 
 
-def check(tools: Tools, right: Right, topic: str) -> None:
+def check(tools: RequestContext, right: Right, topic: str) -> None:
     """Raises: Refused: DENIED; GONE: as far as he may know."""
     found = refusal(tools, right, topic)
     if found is not None:
@@ -107,21 +107,21 @@ def check(tools: Tools, right: Right, topic: str) -> None:
         raise found
 
 
-def check_group(tools: Tools, group: str) -> None:
+def check_group(tools: RequestContext, group: str) -> None:
     """Raises: Refused: DENIED: he may not use that group of consumers."""
-    found = tools.guard.group_refusal(group, tools.session.caller or Caller())
+    found = tools.guard.group_refusal(group, tools.session.caller or Principal())
     if found is not None:
         note(tools, "use group", group, refused=found.message)
         raise Refused(Reason.DENIED, found.message)
 
 
-def note(tools: Tools, what: str, topic: str, *, refused: str = "") -> None:
+def note(tools: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
     """For the audit trail."""
-    caller = replace(tools.session.caller or Caller(), host=tools.session.host)
+    caller = replace(tools.session.caller or Principal(), host=tools.session.host)
     tools.guard.note(what, topic, caller=caller, refused=refused)
 
 
-async def open_partition(tools: Tools, right: Right, topic: str, index: int) -> Partition:
+async def open_partition(tools: RequestContext, right: Right, topic: str, index: int) -> Partition:
     """The partition, for a client who has the right. Raises: Refused."""
     check(tools, right, topic)
     return await tools.partitions.open(topic, index)
@@ -130,7 +130,7 @@ async def open_partition(tools: Tools, right: Right, topic: str, index: int) -> 
 class SeenTopics:
     """Topics as one client sees them, and may change them: a ``Topics`` before the one of the service."""
 
-    def __init__(self, tools: Tools) -> None:
+    def __init__(self, tools: RequestContext) -> None:
         self._tools = tools
         self._topics = tools.topics
 

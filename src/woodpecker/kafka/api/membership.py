@@ -8,7 +8,7 @@ from typing import TypeVar
 from woodpecker.kafka.api.group_access import check_newcomer
 from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.refusals import group_error_of
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.wire.errors import Error
@@ -39,7 +39,7 @@ Answer = TypeVar("Answer", Joined, Synced, Error)
 
 
 async def find_coordinator(
-    tools: Tools, request: FindCoordinatorRequest
+    tools: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
     """Where a group is at home. Transactions have no coordinator: Java's clients say so at once."""
     if request.key_type != GROUP:
@@ -56,7 +56,7 @@ async def find_coordinator(
         await tools.runtime.sleep_ms(LOOK_MS)
 
 
-async def _find_home(tools: Tools, group: str) -> FindCoordinatorResponse:
+async def _find_home(tools: RequestContext, group: str) -> FindCoordinatorResponse:
     try:
         check_group(tools, group)
         node = await tools.groups.coordinator(group)
@@ -73,7 +73,7 @@ async def _find_home(tools: Tools, group: str) -> FindCoordinatorResponse:
     return FindCoordinatorResponse(error_code=Error.COORDINATOR_NOT_AVAILABLE)
 
 
-async def join_group(tools: Tools, request: JoinGroupRequest) -> JoinGroupResponse:
+async def join_group(tools: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse:
     """Answered when all have joined."""
     session, instance = tools.session, request.group_instance_id or ""
     rebalance_ms = request.rebalance_timeout_ms
@@ -111,7 +111,7 @@ async def join_group(tools: Tools, request: JoinGroupRequest) -> JoinGroupRespon
 
 
 async def _ask(
-    tools: Tools,
+    tools: RequestContext,
     group: str,
     make: Callable[[int], Join | Sync | Beat | Leave],
     failed: Callable[[Error], Answer],
@@ -129,7 +129,7 @@ async def _ask(
         return failed(group_error_of(error))
 
 
-async def sync_group(tools: Tools, request: SyncGroupRequest) -> SyncGroupResponse:
+async def sync_group(tools: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
     """The member's part, once the leader has divided."""
 
     def make(call: int) -> Sync:
@@ -145,7 +145,7 @@ async def sync_group(tools: Tools, request: SyncGroupRequest) -> SyncGroupRespon
     return SyncGroupResponse(error_code=synced.error, assignment=synced.assignment)
 
 
-async def heartbeat(tools: Tools, request: HeartbeatRequest) -> HeartbeatResponse:
+async def heartbeat(tools: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
     """A sign of life; its answer tells of a rebalance."""
 
     def make(call: int) -> Beat:
@@ -159,7 +159,7 @@ async def heartbeat(tools: Tools, request: HeartbeatRequest) -> HeartbeatRespons
     return HeartbeatResponse(error_code=await _ask(tools, request.group_id, make, Error))
 
 
-async def leave_group(tools: Tools, request: LeaveGroupRequest) -> LeaveGroupResponse:
+async def leave_group(tools: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:
     """One member, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
     members = [await _leave(tools, request.group_id, one) for one in leaving]
@@ -171,7 +171,7 @@ async def leave_group(tools: Tools, request: LeaveGroupRequest) -> LeaveGroupRes
     return LeaveGroupResponse(error_code=error, members=members)
 
 
-async def _leave(tools: Tools, group: str, leaving: LeavingMember) -> LeftMember:
+async def _leave(tools: RequestContext, group: str, leaving: LeavingMember) -> LeftMember:
     def make(call: int) -> Leave:
         instance = leaving.group_instance_id or ""
         return Leave(call=call, member=leaving.member_id, instance=instance)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.kafka.api.login import note, open_partition
 from woodpecker.kafka.api.refusals import error_of
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -27,7 +27,7 @@ from woodpecker.streaming.core.access import Right
 LATEST, EARLIEST = -1, -2
 
 
-async def list_offsets(tools: Tools, request: ListOffsetsRequest) -> ListOffsetsResponse:
+async def list_offsets(tools: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
     """The end, the beginning, or the first record of a time or later."""
     topics = []
     for topic in request.topics:
@@ -40,7 +40,7 @@ async def list_offsets(tools: Tools, request: ListOffsetsRequest) -> ListOffsets
 
 
 async def _offset(
-    tools: Tools, topic: str, index: int, time_ms: int
+    tools: RequestContext, topic: str, index: int, time_ms: int
 ) -> ListOffsetsPartitionResponse:
     answer = ListOffsetsPartitionResponse(partition_index=index)
     try:
@@ -61,7 +61,7 @@ async def _offset(
     return answer
 
 
-async def leader_epochs(tools: Tools, request: LeaderEpochRequest) -> LeaderEpochResponse:
+async def leader_epochs(tools: RequestContext, request: LeaderEpochRequest) -> LeaderEpochResponse:
     """Nothing acknowledged is ever cut off: each epoch ends where the log ends."""
     topics = []
     for topic in request.topics:
@@ -70,7 +70,9 @@ async def leader_epochs(tools: Tools, request: LeaderEpochRequest) -> LeaderEpoc
     return LeaderEpochResponse(topics=topics)
 
 
-async def _epoch_end(tools: Tools, topic: str, asked: LeaderEpochPartition) -> EpochEndOffset:
+async def _epoch_end(
+    tools: RequestContext, topic: str, asked: LeaderEpochPartition
+) -> EpochEndOffset:
     answer = EpochEndOffset(partition=asked.partition)
     try:
         partition = await open_partition(tools, Right.READ, topic, asked.partition)
@@ -84,7 +86,9 @@ async def _epoch_end(tools: Tools, topic: str, asked: LeaderEpochPartition) -> E
     return answer
 
 
-async def delete_records(tools: Tools, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+async def delete_records(
+    tools: RequestContext, request: DeleteRecordsRequest
+) -> DeleteRecordsResponse:
     """Nothing below an offset is shown any more."""
     topics = []
     for topic in request.topics:

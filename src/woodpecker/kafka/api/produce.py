@@ -12,7 +12,7 @@ from woodpecker.errors import Corrupt
 from woodpecker.kafka.api.login import open_partition, refusal
 from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.connection import HangUp, Later, Silence
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import (
     BatchRules,
     NewBatch,
@@ -54,7 +54,7 @@ class _Begun(Struct):
     append_time_ms: int = -1
 
 
-async def produce(tools: Tools, request: ProduceRequest) -> Later:
+async def produce(tools: RequestContext, request: ProduceRequest) -> Later:
     """Hand all batches to the log; the answer comes later."""
     limited = await _limited(tools, request)
     if limited:
@@ -74,7 +74,7 @@ async def produce(tools: Tools, request: ProduceRequest) -> Later:
     return Later(waits, partial(_finish, tools, request.acks, begun, _throttle_ms(limited)))
 
 
-async def _limited(tools: Tools, request: ProduceRequest) -> list[Partition]:
+async def _limited(tools: RequestContext, request: ProduceRequest) -> list[Partition]:
     """The partitions of the request that a quota may apply to."""
     rules, found = tools.guard.rules, []
     for topic in request.topic_data if rules is not None and rules.quotas else ():
@@ -90,7 +90,7 @@ def _throttle_ms(partitions: list[Partition]) -> int:
     return min(max([one.throttle_ms() for one in partitions]), INT32_MAX) if partitions else 0
 
 
-async def _wait_for_quotas(tools: Tools, partitions: list[Partition]) -> None:
+async def _wait_for_quotas(tools: RequestContext, partitions: list[Partition]) -> None:
     """Hold up the connection until earlier batches are paid for.
 
     Kafka delays the next request instead, which a client escapes by connecting again. The wait only
@@ -102,7 +102,7 @@ async def _wait_for_quotas(tools: Tools, partitions: list[Partition]) -> None:
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
-async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
+async def _begin(tools: RequestContext, one: _Begun, sent: ProducePartition) -> None:
     try:
         data = sent.records or b""
         head = check(memoryview(data))
@@ -127,7 +127,7 @@ async def _begin(tools: Tools, one: _Begun, sent: ProducePartition) -> None:
         one.error, one.message = error_of(error), error.message
 
 
-def _obey(tools: Tools, rules: BatchRules, data: bytes) -> None:
+def _obey(tools: RequestContext, rules: BatchRules, data: bytes) -> None:
     """Raises: BadBatch: a setting of the topic forbids this batch."""
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
@@ -144,7 +144,7 @@ def _obey(tools: Tools, rules: BatchRules, data: bytes) -> None:
         raise BadBatch(Error.INVALID_TIMESTAMP, text)
 
 
-async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
+async def _open(tools: RequestContext, one: _Begun, head: BatchHead) -> Partition:
     """The partition. No batch overtakes one that came before the partition was served here. **P**
 
     Raises: Refused, HangUp.
@@ -170,7 +170,7 @@ async def _open(tools: Tools, one: _Begun, head: BatchHead) -> Partition:
 
 
 def _finish(
-    tools: Tools, acks: int, begun: list[_Begun], throttle_ms: int
+    tools: RequestContext, acks: int, begun: list[_Begun], throttle_ms: int
 ) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
@@ -204,7 +204,9 @@ def _finish_one(one: _Begun) -> ProducePartitionResponse:
     )
 
 
-async def give_producer_id(tools: Tools, request: InitProducerIdRequest) -> InitProducerIdResponse:
+async def give_producer_id(
+    tools: RequestContext, request: InitProducerIdRequest
+) -> InitProducerIdResponse:
     """63 random bits: none comes twice, and nothing has to be stored."""
     if request.transactional_id is not None:
         return InitProducerIdResponse(error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Collection, Sequence
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.connection import HangUp
-from woodpecker.kafka.context import BrokerAddress, Tools
+from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import NAME_RULE, Reason, Refused, Topic, is_name
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
@@ -42,7 +42,7 @@ _log = logging.getLogger("woodpecker.kafka")
 # -------------------------------------------------------------------------------------- metadata
 
 
-async def describe(tools: Tools, request: MetadataRequest) -> MetadataResponse:
+async def describe(tools: RequestContext, request: MetadataRequest) -> MetadataResponse:
     """Brokers and topics; those that are missing are made if client and settings allow."""
     brokers = tools.brokers.all(tools.session.listener)
     numbers = {broker.node: broker.number for broker in brokers}
@@ -64,7 +64,7 @@ def _broker(broker: BrokerAddress) -> Broker:
     return Broker(node_id=broker.number, host=broker.host, port=broker.port, rack=broker.zone)
 
 
-async def _all(tools: Tools) -> Sequence[Topic]:
+async def _all(tools: RequestContext) -> Sequence[Topic]:
     try:
         return await tools.topics.list()
     except Refused as error:
@@ -73,7 +73,7 @@ async def _all(tools: Tools) -> Sequence[Topic]:
 
 
 async def _named(
-    tools: Tools, names: list[str], numbers: dict[str, int], *, may_create: bool
+    tools: RequestContext, names: list[str], numbers: dict[str, int], *, may_create: bool
 ) -> list[MetadataTopicResponse]:
     try:
         found = {topic.name: topic for topic in await tools.topics.find(names)} if names else {}
@@ -95,7 +95,7 @@ async def _named(
     return topics
 
 
-async def _made(tools: Tools, name: str, numbers: dict[str, int]) -> MetadataTopicResponse:
+async def _made(tools: RequestContext, name: str, numbers: dict[str, int]) -> MetadataTopicResponse:
     """A topic that makes itself; somebody else may have made it first."""
     try:
         return _shown(await tools.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
@@ -127,7 +127,9 @@ def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
 # ------------------------------------------------------------------------------- administration
 
 
-async def create_topics(tools: Tools, request: CreateTopicsRequest) -> CreateTopicsResponse:
+async def create_topics(
+    tools: RequestContext, request: CreateTopicsRequest
+) -> CreateTopicsResponse:
     """Any replication factor is right: copies are the store's affair."""
     names = [topic.name for topic in request.topics]
     topics = []
@@ -148,7 +150,7 @@ async def create_topics(tools: Tools, request: CreateTopicsRequest) -> CreateTop
     return CreateTopicsResponse(topics=topics)
 
 
-async def _create(tools: Tools, topic: NewTopic, *, validate_only: bool) -> None:
+async def _create(tools: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
     if not is_name(topic.name):
         raise Refused(Reason.BAD_NAME, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = len(topic.assignments) or topic.num_partitions
@@ -178,7 +180,9 @@ def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:
             _log.warning("topic %r: %.100r is not enforced: %s", topic.name, name, reason)
 
 
-async def delete_topics(tools: Tools, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
+async def delete_topics(
+    tools: RequestContext, request: DeleteTopicsRequest
+) -> DeleteTopicsResponse:
     """Each with all of its partitions."""
     responses = []
     for name in request.topic_names:
@@ -188,14 +192,14 @@ async def delete_topics(tools: Tools, request: DeleteTopicsRequest) -> DeleteTop
     return DeleteTopicsResponse(responses=responses)
 
 
-async def _delete(tools: Tools, name: str) -> None:
+async def _delete(tools: RequestContext, name: str) -> None:
     if not await tools.topics.find([name]):
         raise Refused(Reason.GONE, f"there is no topic {name}")
     await tools.topics.delete(name)
 
 
 async def create_partitions(
-    tools: Tools, request: CreatePartitionsRequest
+    tools: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Let topics grow."""
     results = []
@@ -211,7 +215,7 @@ async def create_partitions(
     return CreatePartitionsResponse(results=results)
 
 
-async def _grow(tools: Tools, topic: GrownTopic, *, validate_only: bool) -> None:
+async def _grow(tools: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
     known = await tools.topics.find([topic.name])
     if not known:
         raise Refused(Reason.GONE, f"there is no topic {topic.name}")

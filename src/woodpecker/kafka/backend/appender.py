@@ -16,10 +16,10 @@ from woodpecker.kafka.backend.refusals import FOR_THE_MOMENT, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.batch_meta import Facts, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Records
 from woodpecker.streaming.core.kafka_admission import Again, judge_records
-from woodpecker.streaming.core.refusals import Class, Refusal
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import refusal_of
 
@@ -37,10 +37,10 @@ class _Sent(Struct, frozen=True, kw_only=True):
     done: asyncio.Future[int]
 
 
-class Producing:
+class BatchAppender:
     """See the module. One event loop."""
 
-    def __init__(self, life: Life) -> None:
+    def __init__(self, life: PchannelLeader) -> None:
         self._life = life
         self._waiting: deque[_Sent] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -115,7 +115,7 @@ class Producing:
 
     def _write(self, sent: _Sent) -> None:
         life, line = self._life, self._life.line
-        facts: Facts | None = None
+        facts: BatchMeta | None = None
         sent_ms = life.runtime.monotonic_ms()
 
         def answer(refusal: Refusal | None) -> None:
@@ -130,9 +130,9 @@ class Producing:
             )
         except WoodpeckerError as error:
             if isinstance(error, NotWritten) and line.ended is None:  # no room after all
-                refusal = Refusal(kind=Class.LATER, message=str(error), after_ms=LATER_MS)
+                refusal = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
             elif isinstance(error, InvalidRequest):
-                refusal = Refusal(kind=Class.INVALID, message=str(error))
+                refusal = Refusal(kind=ErrorCode.INVALID, message=str(error))
             else:
                 refusal = refusal_of(error)
             self._refuse(sent, refusal)

@@ -17,7 +17,7 @@ from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import pieces_of
 
 MOST_MARKS = 1_000_000  # about: of large logs with many channels they lie further apart
@@ -26,7 +26,7 @@ PIECES_A_TURN = 1_000
 _log = logging.getLogger("woodpecker.streaming")
 
 
-async def count_older(life: Life) -> None:
+async def count_older(life: PchannelLeader) -> None:
     """Return when it is done, by this life or one before. Cancellation: at any time."""
     runtime = life.runtime
     for attempt in count(1):
@@ -42,7 +42,7 @@ async def count_older(life: Life) -> None:
             await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
 
 
-async def _read(life: Life, begin: int) -> Part:
+async def _read(life: PchannelLeader, begin: int) -> Part:
     """The part from ``begin`` to where counting began."""
     fold, runtime = life.line.fold, life.runtime
     end, first = fold.counted_from, fold.first_counted(tick=0)

@@ -15,11 +15,11 @@ from woodpecker.kafka.backend.views import View
 from woodpecker.kafka.ports import StoredBatch
 from woodpecker.streaming.core.assembly import Delivery
 from woodpecker.streaming.core.assembly import Piece as Part
-from woodpecker.streaming.core.batch_meta import Data, Facts, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.node.leader import Life
-from woodpecker.streaming.node.read.log_batch import Piece
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
 
 SLOTS_A_TURN = 1000  # looked at before others have their turn
@@ -44,10 +44,10 @@ class Found:
         return self.size_bytes < self.max_bytes
 
 
-class Fetching:
+class BatchFetcher:
     """Reads one channel of one life."""
 
-    def __init__(self, life: Life, view: View, epoch_base: int) -> None:
+    def __init__(self, life: PchannelLeader, view: View, epoch_base: int) -> None:
         self._life = life
         self._view = view
         self._epoch_base = epoch_base
@@ -68,7 +68,7 @@ class Fetching:
                     slot = self._life.tail.read(number)
                 except KeyError:
                     return False  # evicted
-                if slot is None or slot.number != number or not isinstance(slot.content, Piece):
+                if slot is None or slot.number != number or not isinstance(slot.content, LogBatch):
                     return False
                 if _holds(slot.content.facts, found.next) and not await self._take(
                     found, slot.content
@@ -120,7 +120,7 @@ class Fetching:
                     return piece.facts.seq
         return seq
 
-    async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[Piece], Place]]:
+    async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[LogBatch], Place]]:
         """Batches of the channel from a place on that deliver something, and the place behind each stretch.
 
         Those from before offsets were counted get theirs.
@@ -140,12 +140,12 @@ class Fetching:
                 _, offset = _after(piece.facts)
             yield numbered, (end, offset)
 
-    async def _pieces(self, seq: int) -> AsyncIterator[Piece]:
+    async def _pieces(self, seq: int) -> AsyncIterator[LogBatch]:
         async for pieces, _ in self._own(seq):
             for piece in pieces:
                 yield piece
 
-    async def _own(self, seq: int) -> AsyncIterator[tuple[Sequence[Piece], int]]:
+    async def _own(self, seq: int) -> AsyncIterator[tuple[Sequence[LogBatch], int]]:
         """Batches of the channel from ``seq`` on up to what is acknowledged, and the seq behind each stretch."""
         life, vcid = self._life, self._view.vcid
         while seq < life.line.acked:
@@ -156,13 +156,13 @@ class Fetching:
                 yield run.of(vcid, seq), run.end
                 seq = run.end
                 continue
-            pieces: list[Piece] = []
+            pieces: list[LogBatch] = []
             try:
                 for _ in range(SLOTS_A_TURN):
                     slot = life.tail.read(number)
                     if slot is None:
                         break
-                    if isinstance(slot.content, Piece):
+                    if isinstance(slot.content, LogBatch):
                         seq = slot.content.facts.end
                         if slot.vcid == vcid:
                             pieces.append(slot.content)
@@ -173,7 +173,7 @@ class Fetching:
 
     # --- inside ---
 
-    async def _take(self, found: Found, piece: Piece) -> bool:
+    async def _take(self, found: Found, piece: LogBatch) -> bool:
         facts = piece.facts
         column, body = facts.column, facts.column.body
         epoch = self._epoch_base + column.term
@@ -189,7 +189,7 @@ class Fetching:
             StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
         )
 
-    def _packed(self, pieces: Sequence[Piece], last: Facts, count: int, epoch: int) -> bytes:
+    def _packed(self, pieces: Sequence[LogBatch], last: BatchMeta, count: int, epoch: int) -> bytes:
         """Messages of a plain batch or transaction as one; ``last``: what delivers them."""
         body = last.column.body
         is_txn = isinstance(body, Data) and body.txn >= 0
@@ -213,7 +213,7 @@ class Fetching:
             whole.messages, offset=last.column.offset, ticks=whole.ticks, leader_epoch=epoch
         )
 
-    async def _bodies(self, commit: Facts, data: Data) -> list[Piece]:
+    async def _bodies(self, commit: BatchMeta, data: Data) -> list[LogBatch]:
         """The batches of a transaction that hold messages, in order."""
         pieces = []
         async for piece in self._pieces(data.txn):
@@ -225,15 +225,15 @@ class Fetching:
         return pieces
 
 
-def _before(facts: Facts) -> Place:
+def _before(facts: BatchMeta) -> Place:
     return facts.seq, facts.column.offset
 
 
-def _after(facts: Facts) -> Place:
+def _after(facts: BatchMeta) -> Place:
     return facts.end, facts.column.offset + delivered(facts.column.body, facts.count)
 
 
-def _holds(facts: Facts, offset: int) -> bool:
+def _holds(facts: BatchMeta, offset: int) -> bool:
     """Whether something at or after ``offset`` is in the batch."""
     first = facts.column.offset
     return first >= 0 and first + delivered(facts.column.body, facts.count) > offset

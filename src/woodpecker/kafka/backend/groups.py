@@ -27,7 +27,7 @@ from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, Life
+from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.node.sequencer import refusal_of
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
@@ -41,7 +41,7 @@ NOBODY = "no node serves the home of group {!r} now"
 class LedGroupLog:
     """The groups of one life. One event loop."""
 
-    def __init__(self, life: Life) -> None:
+    def __init__(self, life: PchannelLeader) -> None:
         self.life = life
 
     @property
@@ -281,7 +281,7 @@ class LedGroups:
             for on_led in list(self._watchers.values()):
                 on_led(led)
 
-    def _lives(self) -> Iterator[tuple[str, Life]]:
+    def _lives(self) -> Iterator[tuple[str, PchannelLeader]]:
         for number in range(self._homes):
             owner = self._node.owners.get(f"p{number}")
             if owner is not None and owner.serving is not None and owner.serving.refusal is None:

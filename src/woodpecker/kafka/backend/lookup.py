@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.kafka.backend.appender import Producing
+from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
@@ -15,7 +15,7 @@ from woodpecker.streaming.core import records, refusals
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 
 MOST_KNOWN = 100_000
@@ -24,9 +24,9 @@ MOST_KNOWN = 100_000
 class _Led:
     """What was opened of one life."""
 
-    def __init__(self, life: Life) -> None:
+    def __init__(self, life: PchannelLeader) -> None:
         self.life = life
-        self.producing = Producing(life)
+        self.producing = BatchAppender(life)
         self.partitions: dict[int, LedPartition] = {}
         self.topics: dict[str, tuple[VchannelRecord, int]] = {}  # and the tail when each was read
         life.runtime.spawn(self._watch(), f"Kafka's readers of {life.name}")
@@ -125,7 +125,7 @@ class LedPartitions:
         if not _is_there(life, known.vcid):
             await life.prove()
             text = f"channel {known.vcid} is not served here now: ask again"
-            raise refusals.Refused(Refusal(kind=refusals.Class.LATER, message=text))
+            raise refusals.Refused(Refusal(kind=refusals.ErrorCode.LATER, message=text))
         led = self._led.get(known.pchannel)
         if led is None or led.life is not life:
             led = self._led[known.pchannel] = _Led(life)
@@ -134,6 +134,6 @@ class LedPartitions:
         return led.partitions[known.vcid]
 
 
-def _is_there(life: Life, vcid: int) -> bool:
+def _is_there(life: PchannelLeader, vcid: int) -> bool:
     fold = life.line.fold
     return vcid in fold.vchannels and vcid in fold.offsets

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from woodpecker.kafka.backend.fetcher import Fetching
+from woodpecker.kafka.backend.fetcher import BatchFetcher
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.marks import Place
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.starts import kept_from
 
 LOOK_MS = 10_000.0  # age moves the start by so much at least
 
 
-class Places:
+class OffsetLocator:
     """See the module. One event loop.
 
     Attributes:
         ignores_age: the topic is compacted, so an age that is still in the log hides nothing [C37].
     """
 
-    def __init__(self, life: Life, vcid: int, fetching: Fetching) -> None:
+    def __init__(self, life: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:
         self.ignores_age = False
         self._life = life
         self._vcid = vcid
@@ -94,4 +94,4 @@ def _not_counted(wanted: int, first: int) -> int:
     if wanted >= first:
         return first
     text = "the messages from before feature level 2 are being counted: ask again"
-    raise Refused(Refusal(kind=Class.LATER, message=text))
+    raise Refused(Refusal(kind=ErrorCode.LATER, message=text))

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
-from woodpecker.kafka.backend.appender import Producing
-from woodpecker.kafka.backend.fetcher import Fetching, Found
-from woodpecker.kafka.backend.offset_locator import Places
+from woodpecker.kafka.backend.appender import BatchAppender
+from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
+from woodpecker.kafka.backend.offset_locator import OffsetLocator
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import View
 from woodpecker.kafka.ports import (
@@ -29,7 +29,7 @@ from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 
 UNBOUNDED_MS = float("inf")
 
@@ -43,15 +43,17 @@ class LedPartition:
         epoch_base: is added to the term: leader epochs of a name never fall, though it was deleted in between.
     """
 
-    def __init__(self, life: Life, vcid: int, producing: Producing, epoch_base: int) -> None:
+    def __init__(
+        self, life: PchannelLeader, vcid: int, producing: BatchAppender, epoch_base: int
+    ) -> None:
         self.vcid = vcid
         self.leader_epoch = epoch_base + life.term
         self.rules = BatchRules()
         self._life = life
         self._view = View(life, vcid)
         self._producing = producing
-        self._fetching = Fetching(life, self._view, epoch_base)
-        self._places = Places(life, vcid, self._fetching)
+        self._fetching = BatchFetcher(life, self._view, epoch_base)
+        self._places = OffsetLocator(life, vcid, self._fetching)
         self._configured = -1
 
     @property

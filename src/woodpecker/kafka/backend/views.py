@@ -15,8 +15,8 @@ from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.tail_buffer import Slot
-from woodpecker.streaming.node.leader import Life
-from woodpecker.streaming.node.read.log_batch import Ephemeral, Piece
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 RECENT = 64  # batches of the channel
 PLACES = 64  # of consumers
@@ -31,7 +31,7 @@ class View:
 
     wants_ticks = False
 
-    def __init__(self, life: Life, vcid: int) -> None:
+    def __init__(self, life: PchannelLeader, vcid: int) -> None:
         self.vcid = vcid
         self.end = life.line.acked_offset(vcid)
         self._recent: deque[tuple[int, int]] = deque(maxlen=RECENT)  # first offset, slot
@@ -43,7 +43,7 @@ class View:
         self._audience = life.audience
         self._number = life.audience.join(self)
 
-    def show(self, slot: Slot[Piece | Ephemeral]) -> None:
+    def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Something of this channel, or of all, was acknowledged."""
         facts = slot.facts
         if facts is None or facts.column.vcid != self.vcid:

@@ -41,7 +41,7 @@ ZERO_FOR_BYTES = 256 << 10  # larger blocks gain less from zeros than those cost
 _ZEROS = memoryview(mmap(-1, MOST_ZEROS_BYTES))
 
 
-class Room:
+class Preallocation:
     """Space allocated ahead of the blocks, in steps that grow with the file."""
 
     def __init__(self, file: DataFile, threads: Threads) -> None:
@@ -102,7 +102,7 @@ class Room:
 class ZeroAhead:
     """Zeros written in front of the blocks, by another thread, while the blocks are small."""
 
-    def __init__(self, file: DataFile, room: Room, threads: Threads) -> None:
+    def __init__(self, file: DataFile, room: Preallocation, threads: Threads) -> None:
         self._file = file
         self._room = room
         self._threads = threads
@@ -163,7 +163,7 @@ class Appender:
     ) -> None:  # fmt: skip
         self.file = file
         self.side = side
-        self.room = Room(file, threads)
+        self.room = Preallocation(file, threads)
         self.zeros = ZeroAhead(file, self.room, threads)
         self.position = start
         self.error = ""  # why the last block failed

@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry
 from woodpecker.client.client import Client
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.server.console.login import Gate, Reception
+from woodpecker.server.console.login import AccessPolicy, Authenticator
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
@@ -43,13 +43,13 @@ class View:
     connect: Callable[[], Awaitable[StreamingClient]]
     has_service: bool
     registry: CollectorRegistry | None
-    gate: Callable[[], Gate]
+    gate: Callable[[], AccessPolicy]
     options: tuple[str, ...]
     access: Access
     may_change: bool = False
 
 
-class Sight:
+class Backend:
     """See the module. One event loop.
 
     Attributes:
@@ -61,7 +61,7 @@ class Sight:
         self.view = view
         self.runtime = runtime
         self.examining = asyncio.Lock()
-        self.reception = Reception(view.gate, runtime)
+        self.reception = Authenticator(view.gate, runtime)
         self._shared: dict[str, tuple[float, asyncio.Task[Any]]] = {}
         self._client: StreamingClient | None = None
         self._opening = asyncio.Lock()

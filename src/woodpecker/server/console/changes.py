@@ -14,7 +14,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
@@ -26,7 +26,7 @@ from woodpecker.streaming.core.values import Position
 COUNT_MS = 2_000.0  # for what a reset repeats or skips
 
 
-async def reset_subscription(sight: Sight, asked: Resetting) -> Change:
+async def reset_subscription(sight: Backend, asked: Resetting) -> Change:
     """Let a subscription go on from another place; whoever reads under it is fenced"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     start_of(asked.to, "to")
@@ -61,7 +61,7 @@ async def _place(part: Channel, to: str) -> Position:
 
 
 async def _between(
-    sight: Sight, part: Channel, state: SubscriptionState, place: Position, until_ms: float
+    sight: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
 ) -> int:
     """Messages from one place to the other, as far as they can be counted in time."""
     first, end = sorted((state.position, place))
@@ -75,7 +75,7 @@ async def _between(
     return count
 
 
-async def reset_group(sight: Sight, asked: ResettingGroup) -> Change:
+async def reset_group(sight: Backend, asked: ResettingGroup) -> Change:
     """Let a group of Kafka's consumers go on from another place in a topic; it must have no members"""
     time_ms, offset = place_of(asked.to)
     place = [asked.name, asked.topic, asked.to]
@@ -102,7 +102,7 @@ async def reset_group(sight: Sight, asked: ResettingGroup) -> Change:
     return _preview(sight, words, asked.name, effect)
 
 
-async def drain_member(sight: Sight, asked: Draining) -> Change:
+async def drain_member(sight: Backend, asked: Draining) -> Change:
     """Let a member hand over what it holds, so that it can be ended"""
     name = check_name(asked.name, "node")
     words = ["node", "drain", name]
@@ -122,7 +122,7 @@ async def drain_member(sight: Sight, asked: Draining) -> Change:
     return _preview(sight, words, name, effect)
 
 
-def _preview(sight: Sight, words: Sequence[str], confirm: str, effect: str) -> Change:
+def _preview(sight: Backend, words: Sequence[str], confirm: str, effect: str) -> Change:
     return Change(
         command=shlex.join(["woodpecker", *words]),
         effect=effect,
@@ -132,7 +132,7 @@ def _preview(sight: Sight, words: Sequence[str], confirm: str, effect: str) -> C
     )
 
 
-async def _do(sight: Sight, words: Sequence[str], expected: str, confirm: str) -> Change:
+async def _do(sight: Backend, words: Sequence[str], expected: str, confirm: str) -> Change:
     if not sight.view.may_change:
         raise Conflict(
             "this console only reads: start the service with --console write, or run the command"

@@ -7,7 +7,7 @@ import shlex
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.core.values import Where
@@ -15,7 +15,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate
 
 
-async def list_channels(sight: Sight, asked: Listing) -> answers.Channels:
+async def list_channels(sight: Backend, asked: Listing) -> answers.Channels:
     """Channels by name, page by page"""
     seen: list[ChannelInfo] = []
     after, more = asked.after, True
@@ -30,7 +30,7 @@ async def list_channels(sight: Sight, asked: Listing) -> answers.Channels:
     )
 
 
-async def describe_channel(sight: Sight, asked: OfPartition) -> answers.ChannelDetail:
+async def describe_channel(sight: Backend, asked: OfPartition) -> answers.ChannelDetail:
     """One channel: who serves it, and where its next message will be"""
     located = await sight.ask(Locate(names=(asked.name,)), f"find channel {asked.name!r}")
     info = next((info for info in located.channels if info.name == asked.name), None)
@@ -51,7 +51,7 @@ async def describe_channel(sight: Sight, asked: OfPartition) -> answers.ChannelD
     )
 
 
-async def list_subscriptions(sight: Sight, asked: Counting) -> answers.Subscriptions:
+async def list_subscriptions(sight: Backend, asked: Counting) -> answers.Subscriptions:
     """Subscriptions of a channel, with what each has before it"""
     async with sight.service() as client:
         channel = await client.open_channel(asked.name)

@@ -7,11 +7,11 @@ import msgspec
 from woodpecker.errors import Unavailable
 from woodpecker.server.console.answers import Findings
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.commands import run
 
 
-async def examine(sight: Sight, _: Asked) -> Findings:
+async def examine(sight: Backend, _: Asked) -> Findings:
     """Try the store: some seconds of small writes, which are removed again"""
     if sight.examining.locked():
         raise Unavailable("the store is being tried now: wait for that")

@@ -10,7 +10,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import client_context
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import visiting_user
 from woodpecker.streaming.store_proof import of_other_stores
 
@@ -21,12 +21,12 @@ SHARED_MS = 2_000.0
 PROVEN_MS = 60_000.0
 
 
-async def list_groups(sight: Sight, _: Asked) -> answers.Groups:
+async def list_groups(sight: Backend, _: Asked) -> answers.Groups:
     """Groups of Kafka's consumers, with their lag in each partition that the user may read"""
     return await sight.shared(f"groups of {visiting_user()}", SHARED_MS, lambda: _look(sight))
 
 
-async def admin_of(sight: Sight) -> GroupAdmin | None:
+async def admin_of(sight: Backend) -> GroupAdmin | None:
     """Not open yet; None: Kafka's clients were never served. Raises: Unavailable.
 
     It has the visitor's permissions, so the brokers decide here what they decide for the user's own clients.
@@ -59,7 +59,7 @@ async def admin_of(sight: Sight) -> GroupAdmin | None:
     return GroupAdmin(addresses, tls=client_context(sight.view.access), logins=logins)
 
 
-async def _look(sight: Sight) -> answers.Groups:
+async def _look(sight: Backend) -> answers.Groups:
     admin = await admin_of(sight)
     if admin is None:
         return answers.Groups(is_served=False, groups=[])

@@ -12,9 +12,9 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.auth.authorizer import Caller, Guard, token_of
+from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
 from woodpecker.streaming.core.access import Right
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 LIFE_MS = 12 * 3_600_000.0
 MOST_LOGINS = 1_000
@@ -33,19 +33,19 @@ VISITOR: ContextVar[Visitor] = ContextVar("visitor", default=None)
 def visiting_user() -> str:
     """The name of the user for whom a route works; "": the visitor may see everything."""
     visitor = VISITOR.get()
-    return visitor.who.user if isinstance(visitor, Caller) else ""
+    return visitor.who.user if isinstance(visitor, Principal) else ""
 
 
-class TurnedAway(Exception):
+class AccessDenied(Exception):
     """A visitor is told why. ``code`` login: nobody has said who he is, or that counts no longer."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
         self.code = code
-        self.status = 401 if code == LOGIN else 404 if code == str(Class.NOT_FOUND) else 403
+        self.status = 401 if code == LOGIN else 404 if code == str(ErrorCode.NOT_FOUND) else 403
 
 
-class Gate(Protocol):
+class AccessPolicy(Protocol):
     """Decides. Called in the event loop. ``how``: to say who one is, for who has not."""
 
     @property
@@ -73,32 +73,32 @@ class UsersOnly:
 
     how = "This service has users, or a secret."
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: Authorizer) -> None:
         self._guard = guard
 
     @property
     def is_open(self) -> bool:
-        """See ``Gate``."""
+        """See ``AccessPolicy``."""
         return self._guard.is_open
 
     def admit(self, user: str, key: str) -> Visitor:
-        """See ``Gate``. The key is shown as it is: the console listens on loopback only."""
+        """See ``AccessPolicy``. The key is shown as it is: the console listens on loopback only."""
         if user:
             return self._guard.plain(user, key)
         return self._guard.admit(BEARER + token_of(key.encode()), "")
 
     def is_current(self, visitor: Visitor) -> bool:
-        """See ``Gate``."""
+        """See ``AccessPolicy``."""
         return self._guard.is_current(visitor)
 
     def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
-        """See ``Gate``."""
-        return self._guard.refusal(right, name, visitor or Caller(), topic)
+        """See ``AccessPolicy``."""
+        return self._guard.refusal(right, name, visitor or Principal(), topic)
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
-        """See ``Gate``."""
+        """See ``AccessPolicy``."""
         what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
-        self._guard.note(what, name, caller=visitor or Caller(), refused=refused)
+        self._guard.note(what, name, caller=visitor or Principal(), refused=refused)
 
 
 OWNER = "owner"
@@ -112,7 +112,7 @@ class OwnerOnly:
 
     def admit(self, user: str, key: str) -> Visitor:
         """Nobody has a key of his own here."""
-        raise Refused(Refusal(kind=Class.DENIED, message=self.how))
+        raise Refused(Refusal(kind=ErrorCode.DENIED, message=self.how))
 
     def is_current(self, visitor: Visitor) -> bool:
         """Until the command ends."""
@@ -147,10 +147,10 @@ class Logins:
         return visitor if self._runtime.monotonic_ms() < until_ms else None
 
 
-class Reception:
+class Authenticator:
     """Who comes in. One event loop."""
 
-    def __init__(self, find_gate: Callable[[], Gate], runtime: Runtime) -> None:
+    def __init__(self, find_gate: Callable[[], AccessPolicy], runtime: Runtime) -> None:
         self.logins = Logins(runtime)
         self._find_gate = find_gate
         self._runtime = runtime
@@ -164,21 +164,21 @@ class Reception:
             return await self._admit(gate, shown.removeprefix(BASIC))
         visitor = self.logins.find(shown.removeprefix(BEARER))
         if visitor is None or not gate.is_current(visitor):
-            raise TurnedAway(LOGIN, gate.how)
+            raise AccessDenied(LOGIN, gate.how)
         return visitor
 
-    async def _admit(self, gate: Gate, shown: str) -> Visitor:
+    async def _admit(self, gate: AccessPolicy, shown: str) -> Visitor:
         try:
             text = b64decode(shown, validate=True).decode()
             # A user's name and a secret may contain colons; a key never does.
             user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
             return gate.admit(user, key) if ":" in text else gate.admit(text, "")
         except ValueError:
-            raise TurnedAway(LOGIN, "the header authorization cannot be read") from None
+            raise AccessDenied(LOGIN, "the header authorization cannot be read") from None
         except Refused as error:
             gate.note(LOG_IN, "", None, error.refusal.message)
             await self._runtime.sleep_ms(WRONG_KEY_MS)
-            raise TurnedAway(LOGIN, error.refusal.message) from None
+            raise AccessDenied(LOGIN, error.refusal.message) from None
 
     def check(self, right: Right | None, name: str, visitor: Visitor, topic: str = "") -> None:
         """Raises: TurnedAway: he may not do that to the channel ``name``, or is nobody any more."""
@@ -186,11 +186,11 @@ class Reception:
         if gate.is_open:
             return
         if visitor is None or not gate.is_current(visitor):
-            raise TurnedAway(LOGIN, gate.how)
+            raise AccessDenied(LOGIN, gate.how)
         refusal = None if right is None else gate.refusal(right, name, visitor, topic)
         if refusal is not None:
             gate.note(str(right), name, visitor, refusal.message)
-            raise TurnedAway(str(refusal.kind), refusal.message)
+            raise AccessDenied(str(refusal.kind), refusal.message)
 
     def check_reads_everything(self, log: str) -> None:
         """Raises: TurnedAway: ``VISITOR`` may not read every channel, as this log of the service requires."""
@@ -199,7 +199,7 @@ class Reception:
         if not gate.is_open and gate.refusal(Right.READ, "*", visitor) is not None:
             text = f"log {log!r} holds data of all channels: reading it takes a grant to read '*'"
             gate.note("read log", log, visitor, text)
-            raise TurnedAway(str(Class.DENIED), text)
+            raise AccessDenied(str(ErrorCode.DENIED), text)
 
     def note(self, what: str, name: str, visitor: Visitor) -> None:
         """He did that."""
@@ -211,4 +211,4 @@ class Reception:
         if gate.is_open:
             return True
         refusal = gate.refusal(Right.READ, name, visitor)
-        return refusal is None or refusal.kind is not Class.NOT_FOUND
+        return refusal is None or refusal.kind is not ErrorCode.NOT_FOUND

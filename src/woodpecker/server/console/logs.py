@@ -12,7 +12,7 @@ from woodpecker.core.service_logs import may_be_used
 from woodpecker.errors import NotFound
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Listing, Named, ReadingLog
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import text_of
 from woodpecker.streaming.auth import audit
 
@@ -20,7 +20,7 @@ MOST_SEGMENTS = 500
 READ_AT_ONCE = 16
 
 
-async def list_logs(sight: Sight, asked: Listing) -> answers.Logs:
+async def list_logs(sight: Backend, asked: Listing) -> answers.Logs:
     """Logs by name, page by page"""
     client = await sight.store()
     names = [name for name in await client.list_logs(asked.prefix) if name > asked.after]
@@ -39,7 +39,7 @@ async def list_logs(sight: Sight, asked: Listing) -> answers.Logs:
     )
 
 
-async def describe_log(sight: Sight, asked: Named) -> answers.LogDetail:
+async def describe_log(sight: Backend, asked: Named) -> answers.LogDetail:
     """One log: its segments, cursors and options"""
     client = await sight.store()
     log = await client.open_log(asked.name)
@@ -66,7 +66,7 @@ async def describe_log(sight: Sight, asked: Named) -> answers.LogDetail:
     )
 
 
-async def read_entries(sight: Sight, asked: ReadingLog) -> answers.Entries:
+async def read_entries(sight: Backend, asked: ReadingLog) -> answers.Entries:
     """Entries of a log from a seq on, or the newest ones"""
     # The logs of pchannels and the audit trail hold the messages and names of all channels.
     if may_be_used(asked.name) or asked.name.startswith(audit.PREFIX):

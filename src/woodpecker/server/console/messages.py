@@ -13,7 +13,7 @@ from woodpecker.cli.channel.message_output import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import Position, Where
@@ -52,7 +52,7 @@ def place_text(position: Position) -> str:
     return f"{position.seq}.{position.index}" if position.index else str(position.seq)
 
 
-async def read_messages(sight: Sight, asked: Reading) -> answers.Messages:
+async def read_messages(sight: Backend, asked: Reading) -> answers.Messages:
     """Messages from a seq or time on, with a key or type, or the newest ones"""
     if asked.start and asked.before:
         raise InvalidRequest("give from or before, not both")
@@ -65,7 +65,7 @@ async def read_messages(sight: Sight, asked: Reading) -> answers.Messages:
 
 
 async def _forward(
-    sight: Sight, channel: Channel, asked: Reading, until_ms: float
+    sight: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
     found: list[Message] = []
     size_bytes = 0
@@ -100,7 +100,7 @@ async def _forward(
 
 
 async def _newest(
-    sight: Sight, channel: Channel, asked: Reading, until_ms: float
+    sight: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
     """Look back ever further, until there are enough."""
     end = _position(asked.before) if asked.before else await channel.read_point()
@@ -187,7 +187,7 @@ class LiveTail:
 
 
 @asynccontextmanager
-async def tail(sight: Sight, asked: Tailing) -> AsyncIterator[LiveTail]:
+async def tail(sight: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
     """New messages as they come: events with the newest ones, and how many were left out"""
     async with sight.service() as client:
         channel = await client.open_channel(asked.name)

@@ -18,7 +18,7 @@ from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 RECORDS_MS = 10_000.0
@@ -26,7 +26,7 @@ MOST_LOGS = 16  # looked at for what a message survives; all pchannels are made 
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
 
-async def overview(sight: Sight, _: Asked) -> answers.Overview:
+async def overview(sight: Backend, _: Asked) -> answers.Overview:
     """The service at a glance: what goes through it, and what needs attention"""
     store = await sight.store()
     if not sight.view.has_service:
@@ -77,7 +77,7 @@ def _of_store(store: Client) -> answers.Overview:
     )
 
 
-async def members(sight: Sight, _: Asked) -> answers.Members:
+async def members(sight: Backend, _: Asked) -> answers.Members:
     """Who takes part: members, journals, and who has which channels"""
     state, journals = await _look(sight, await sight.store())
     return answers.Members(
@@ -89,7 +89,7 @@ async def members(sight: Sight, _: Asked) -> answers.Members:
     )
 
 
-async def _look(sight: Sight, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
+async def _look(sight: Backend, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
     """With what the journals have on record: in a bucket each look costs money, so it is a little older."""
     env = store.environment
 
@@ -157,7 +157,7 @@ def _pchannel(info: PchannelInfo) -> answers.Pchannel:
     )
 
 
-def _counters(sight: Sight) -> answers.Counters | None:
+def _counters(sight: Backend) -> answers.Counters | None:
     registry = sight.view.registry
     if registry is None:
         return None

@@ -21,7 +21,7 @@ from woodpecker.server.console import (
     messages,
     overview,
 )
-from woodpecker.server.console.backend import Sight
+from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.core.access import Right
 
@@ -40,7 +40,7 @@ class Route:
     """
 
     path: str
-    work: Callable[[Sight, Any], Any]
+    work: Callable[[Backend, Any], Any]
     takes: type[asked.Asked]
     gives: type[msgspec.Struct]
     method: str = "GET"
@@ -55,7 +55,7 @@ class Route:
 
 def _route(
     path: str,
-    work: Callable[[Sight, Any], Awaitable[Any]],
+    work: Callable[[Backend, Any], Awaitable[Any]],
     right: Right | None = Right.OPERATE,
     method: str = "GET",
 ) -> Route:
@@ -65,7 +65,7 @@ def _route(
     return Route(path=path, work=work, takes=takes, gives=gives, method=method, right=right)
 
 
-async def login(sight: Sight, _: asked.Asked) -> answers.Login:
+async def login(sight: Backend, _: asked.Asked) -> answers.Login:
     """A token for pages, instead of user and key (Basic) with each request"""
     return answers.Login(token=sight.reception.logins.begin(VISITOR.get()))
 

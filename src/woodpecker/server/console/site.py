@@ -28,8 +28,8 @@ from woodpecker.errors import (
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
-from woodpecker.server.console.backend import Sight, View
-from woodpecker.server.console.login import VISITOR, TurnedAway, Visitor, visiting_user
+from woodpecker.server.console.backend import Backend, View
+from woodpecker.server.console.login import VISITOR, AccessDenied, Visitor, visiting_user
 from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.routes import ROOT, ROUTES, STREAM_TYPE, Route, document
 from woodpecker.server.http import Page, Request, Stream
@@ -77,7 +77,7 @@ class Console:
 
     def __init__(self, view: View, runtime: Runtime, *, closed: str = "") -> None:
         self._loop = asyncio.get_running_loop()
-        self._sight = Sight(view, runtime)
+        self._sight = Backend(view, runtime)
         self._closed = closed
 
     def let_in(self, visitor: Visitor) -> str:
@@ -97,7 +97,7 @@ class Console:
             if request.path == ROOT or request.path.startswith(f"{ROOT}/"):
                 return self._api(request)
             return _static(request.path)
-        except TurnedAway as error:
+        except AccessDenied as error:
             return _problem(error.status, error.code, str(error))
         except WoodpeckerError as error:
             status = next((status for kind, status in STATUS if isinstance(error, kind)), 500)
@@ -148,7 +148,7 @@ class Console:
 class Visit:
     """One request of one visitor, in the event loop. ``work``, then of a stream ``look`` and ``leave``."""
 
-    def __init__(self, sight: Sight, route: Route, wanted: object, shown: str) -> None:
+    def __init__(self, sight: Backend, route: Route, wanted: object, shown: str) -> None:
         self._sight = sight
         self._route = route
         self._wanted = wanted
@@ -225,7 +225,7 @@ class _Events:
         for _ in range(SILENT_EVENTS):
             try:
                 found, error = self._take(), self._why_ended()
-            except TurnedAway as turned:
+            except AccessDenied as turned:
                 self._is_over = True
                 return _event("end", Problem(code=turned.code, message=str(turned)))
             if found is not None:

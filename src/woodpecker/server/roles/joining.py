@@ -15,7 +15,7 @@ from woodpecker.codec import keys
 from woodpecker.core.joining import (
     Answer,
     Manner,
-    Standing,
+    MemberPresence,
     free_name,
     obstacle,
     standing,
@@ -135,7 +135,7 @@ class Joining:
 
     async def _may_live(self, record: NodeRecord) -> bool:
         answer = await self._ask(record)
-        if self._standing(record, answer, 0.0) is not Standing.GONE:
+        if self._standing(record, answer, 0.0) is not MemberPresence.GONE:
             return True
         if not record.is_up or record.beat:
             return False
@@ -158,11 +158,11 @@ class Joining:
             record = seen.record
             sighting = looked(sighting, seen.version, self._runtime.monotonic_ms())
             found = self._standing(record, answer, sighting.silent_ms)
-            if found is not Standing.UNSURE:
-                return found is Standing.LIVES
+            if found is not MemberPresence.UNSURE:
+                return found is MemberPresence.LIVES
             await self._runtime.sleep_ms(LOOK_MS)
 
-    def _standing(self, record: NodeRecord, answer: Answer, still_ms: float) -> Standing:
+    def _standing(self, record: NodeRecord, answer: Answer, still_ms: float) -> MemberPresence:
         return standing(
             is_up=record.is_up,
             answer=answer,

@@ -17,7 +17,7 @@ from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.context import Tools
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
 from woodpecker.kafka.session import Session
@@ -135,7 +135,7 @@ class KafkaRole:
         coordinator.start()
         parts.push_async_callback(coordinator.close)
         await server.serve(
-            Tools(
+            RequestContext(
                 session=Session(listener="", host=""),
                 runtime=runtime,
                 topics=ChannelTopics(env),

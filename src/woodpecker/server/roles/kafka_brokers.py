@@ -18,7 +18,7 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import DescribeCluster
 
 FRESH_MS = 5_000
@@ -40,7 +40,7 @@ class BrokerList:
         self._records = records
         self._env = env
         self._node = node
-        self._ears = Ears(records, env.dialer, here="")
+        self._ears = ReachabilityProbe(records, env.dialer, here="")
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
         self._has_other_store: dict[str, bool] = {}  # by the incarnation of a member

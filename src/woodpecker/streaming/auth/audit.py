@@ -35,7 +35,7 @@ async def open_trail(client: Client, name: str) -> LogWriter:
     return await log.open_writer()
 
 
-class Trail:
+class AuditLog:
     """Of one member. One event loop; ``add`` never waits."""
 
     def __init__(self, client: Client, runtime: Runtime, name: str) -> None:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from woodpecker.core import passes
 from woodpecker.core.ids import check_name
-from woodpecker.core.passes import BadPass, Pass
+from woodpecker.core.passes import BadPass, RequestSignature
 from woodpecker.core.scram import (
     HASHES,
     Challenge,
@@ -46,7 +46,7 @@ from woodpecker.streaming.core.access import (
     may_use_group,
 )
 from woodpecker.streaming.core.events import Event
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 BEARER, BASIC = "Bearer ", "Basic "
 _OLD_PURPOSE = b"woodpecker.streaming.v1"
@@ -61,7 +61,7 @@ HOW_TO_SHOW = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Caller:
+class Principal:
     """One who asks, and what he was known by: when that counts no longer, neither does he.
 
     Attributes:
@@ -76,15 +76,15 @@ class Caller:
     is_inner: bool = False
 
 
-INSIDE = Caller(who=MEMBER, is_inner=True)
-CALLER: ContextVar[Caller] = ContextVar("caller")
+INSIDE = Principal(who=MEMBER, is_inner=True)
+PRINCIPAL: ContextVar[Principal] = ContextVar("caller")
 """For whom something is done; transports set it for everything that a call begins.
 
 It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
 """
 
 
-class Guard:
+class Authorizer:
     """See the module. One event loop.
 
     Attributes:
@@ -102,7 +102,7 @@ class Guard:
         self._members: dict[
             bytes, tuple[StoredKey, str]
         ] = {}  # by secret; and the token of older versions
-        self._passwords: dict[bytes, Caller] = {}
+        self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
         self._groups: dict[tuple[str, str], bool] = {}  # by who asks, and name
         self._watchers: dict[int, Callable[[], None]] = {}
@@ -132,7 +132,7 @@ class Guard:
         self._watchers[number] = on_change
         return lambda: self._watchers.pop(number, None) and None
 
-    def note(self, what: str, name: str = "", *, caller: Caller, refused: str = "") -> None:
+    def note(self, what: str, name: str = "", *, caller: Principal, refused: str = "") -> None:
         """Something for the audit trail: what ``caller`` did, or was refused. Nothing while all may do everything."""
         if not self.is_open and not caller.is_inner:
             who = str(caller.who)
@@ -145,7 +145,9 @@ class Guard:
         """Whether whoever comes is let in, and may do everything."""
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
-    def refusal(self, right: Right, name: str, caller: Caller, topic: str = "") -> Refusal | None:
+    def refusal(
+        self, right: Right, name: str, caller: Principal, topic: str = ""
+    ) -> Refusal | None:
         """Why ``caller`` may not do that to the channel ``name``; None: he may.
 
         ``topic``: the channel whose partition it is, by its record.
@@ -160,27 +162,27 @@ class Guard:
         if verdict is Verdict.YES:
             return None
         if verdict is Verdict.UNSEEN:
-            return Refusal(kind=Class.NOT_FOUND, message=f"there is no channel {name!r}")
+            return Refusal(kind=ErrorCode.NOT_FOUND, message=f"there is no channel {name!r}")
         what = f"{right} {name!r}" if name else "operate this service"
         text = f"{who} may not {what}: {_advice(who, right, name)}"
-        return Refusal(kind=Class.DENIED, message=text)
+        return Refusal(kind=ErrorCode.DENIED, message=text)
 
     def check(self, right: Right, name: str = "", topic: str = "") -> None:
         """Raises: Refused: as ``refusal`` says of who asks."""
-        refusal = self.refusal(right, name, CALLER.get(), topic)
+        refusal = self.refusal(right, name, PRINCIPAL.get(), topic)
         if refusal is not None:
             raise Refused(refusal)
 
     def sees(self, name: str, topic: str = "") -> bool:
         """Whether who asks may know of the channel ``name``."""
-        refusal = self.refusal(Right.READ, name, CALLER.get(), topic)
-        return refusal is None or refusal.kind is Class.DENIED
+        refusal = self.refusal(Right.READ, name, PRINCIPAL.get(), topic)
+        return refusal is None or refusal.kind is ErrorCode.DENIED
 
-    def needs_topic(self, name: str, caller: Caller) -> bool:
+    def needs_topic(self, name: str, caller: Principal) -> bool:
         """Whether ``refusal`` has to be told whose partition ``name`` is, which takes a look at its record."""
         return self.rules is not None and depends_on_topic(self.rules, caller.who, name)
 
-    def group_refusal(self, group: str, caller: Caller) -> Refusal | None:
+    def group_refusal(self, group: str, caller: Principal) -> Refusal | None:
         """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""
         who = caller.who
         if self.rules is None:
@@ -193,9 +195,9 @@ class Guard:
         if self._groups[key]:
             return None
         text = f"{who} may not use group {group!r}: {_advice(who, Right.READ, group)}"
-        return Refusal(kind=Class.DENIED, message=text)
+        return Refusal(kind=ErrorCode.DENIED, message=text)
 
-    def is_current(self, caller: Caller) -> bool:
+    def is_current(self, caller: Principal) -> bool:
         """Whether what he was known by still counts."""
         who, rules = caller.who, self.rules
         if rules is None or caller is INSIDE:
@@ -213,7 +215,7 @@ class Guard:
 
     def admit(
         self, shown: str, path: str, *, names: Sequence[str] = (), is_private: bool = False
-    ) -> Caller:
+    ) -> Principal:
         """Who makes a call.
 
         Args:
@@ -240,11 +242,11 @@ class Guard:
         if self.rules is None:
             raise Refused(unread())
         if self.is_open:
-            return Caller()
+            return Principal()
         text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
-        raise Refused(Refusal(kind=Class.DENIED, message=text))
+        raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
-    def _by_proof(self, shown: str, path: str) -> tuple[Caller | None, str]:
+    def _by_proof(self, shown: str, path: str) -> tuple[Principal | None, str]:
         try:
             found = passes.read(shown, path)
         except BadPass as error:
@@ -255,21 +257,21 @@ class Guard:
             return None, f"the clocks differ by {seconds:.0f} s: set that of the client right"
         if not found.user:
             key = found.fits(key for key, _ in self._secrets())
-            return (None if key is None else Caller(who=MEMBER, key=key.stored)), ""
+            return (None if key is None else Principal(who=MEMBER, key=key.stored)), ""
         user = self._user(found.user)
         key = None if user is None else found.fits(key.sha256 for key in user.keys)
         if key is None:
             return None, _wrong_key(found.user)
-        return Caller(who=Who(user=found.user), key=key.stored), ""
+        return Principal(who=Who(user=found.user), key=key.stored), ""
 
-    def _by_token(self, token: str) -> Caller | None:
+    def _by_token(self, token: str) -> Principal | None:
         """As clients of 73890b9 do, and those in other languages."""
         for key, known in self._secrets():
             if hmac.compare_digest(token.encode(), known.encode()):
-                return Caller(who=MEMBER, key=key.stored)
+                return Principal(who=MEMBER, key=key.stored)
         return None
 
-    def _by_basic(self, text: str, *, is_private: bool) -> tuple[Caller | None, str]:
+    def _by_basic(self, text: str, *, is_private: bool) -> tuple[Principal | None, str]:
         if not is_private:
             return None, "a key itself is taken over TLS only; without it show a proof"
         try:
@@ -281,16 +283,16 @@ class Guard:
         except Refused as error:
             return None, str(error)
 
-    def _by_certificate(self, names: Sequence[str]) -> Caller | None:
+    def _by_certificate(self, names: Sequence[str]) -> Principal | None:
         for name in names if self.rules is not None else ():
             who = known_by_certificate(self.rules, name) if self.rules else ANYBODY
             if who.user:
-                return Caller(who=who, certificate=name)
+                return Principal(who=who, certificate=name)
         return None
 
     # --- for protocols with a login of their own ---
 
-    def plain(self, name: str, key: str) -> Caller:
+    def plain(self, name: str, key: str) -> Principal:
         """Who shows his key itself: only where nobody can listen. Raises: Refused: DENIED."""
         remembered = hashlib.sha256(f"{name}\n{key}".encode()).digest()
         if remembered in self._passwords:
@@ -299,7 +301,7 @@ class Guard:
         if user is not None:
             made = stored_of(salted(key.encode(), user.salt, "sha256"), "sha256").stored
             if any(hmac.compare_digest(made, known.sha256.stored) for known in user.keys):
-                found = Caller(who=Who(user=name), key=made)
+                found = Principal(who=Who(user=name), key=made)
                 if len(self._passwords) >= _KNOWN_PASSWORDS:
                     self._passwords.pop(next(iter(self._passwords)))
                 self._passwords[remembered] = found
@@ -311,7 +313,7 @@ class Guard:
         try:
             start = begin(first)
         except ScramError as error:
-            raise Refused(Refusal(kind=Class.DENIED, message=str(error))) from error
+            raise Refused(Refusal(kind=ErrorCode.DENIED, message=str(error))) from error
         if start.user.partition(":")[0] == CLUSTER_USER:
             asked = challenge(start, _CLUSTER_SALT, self._runtime.token())
             return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
@@ -322,23 +324,23 @@ class Guard:
         asked = challenge(start, salt, self._runtime.token())
         return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
 
-    def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Caller]]:
+    def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Principal]]:
         """Each key that is valid for a SCRAM login as ``name``, and the caller that it stands for."""
         first, _, acting_as = name.partition(":")
         if first != CLUSTER_USER:
             user = self._user(name)
             for key in () if user is None else user.keys:
                 stored = getattr(key, hash_name)
-                yield stored, Caller(who=Who(user=name), key=stored.stored)
+                yield stored, Principal(who=Who(user=name), key=stored.stored)
             return
         user = self._user(acting_as)
         for secret in self._keyring.all:
             stored = self._scram_key_of(secret, hash_name)
             if not acting_as:
                 member = passes.stored_pass(passes.member_pass(secret))
-                yield stored, Caller(who=MEMBER, key=member.stored)
+                yield stored, Principal(who=MEMBER, key=member.stored)
             elif user is not None and user.keys:
-                yield stored, Caller(who=Who(user=user.name), key=user.keys[0].sha256.stored)
+                yield stored, Principal(who=Who(user=user.name), key=user.keys[0].sha256.stored)
 
     def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
         """Remembered, so that strangers who try to log in cannot keep the event loop busy."""
@@ -373,7 +375,7 @@ class Guard:
 class ScramLogin:
     """A login by SCRAM that has begun. ``text``: what to answer first."""
 
-    guard: Guard
+    guard: Authorizer
     asked: Challenge
     hash_name: str
 
@@ -382,7 +384,7 @@ class ScramLogin:
         """The server's first message."""
         return self.asked.text
 
-    def finish(self, final: str) -> tuple[Caller, str]:
+    def finish(self, final: str) -> tuple[Principal, str]:
         """Who it is, and the server's last message. Raises: Refused: DENIED."""
         name = self.asked.start.user
         for stored, caller in self.guard.scram_keys(name, self.hash_name):
@@ -399,7 +401,7 @@ def token_of(secret: bytes) -> str:
     return hmac.new(secret, _OLD_PURPOSE, hashlib.sha256).hexdigest()
 
 
-def passes_of(keyring: Keyring) -> list[Pass]:
+def passes_of(keyring: Keyring) -> list[RequestSignature]:
     """What one who knows the secrets proves it with."""
     return [passes.member_pass(secret) for secret in keyring.all]
 
@@ -422,10 +424,10 @@ def _wrong_key(name: str) -> str:
 
 
 def _denied(name: str) -> Refused:
-    return Refused(Refusal(kind=Class.DENIED, message=_wrong_key(name)))
+    return Refused(Refusal(kind=ErrorCode.DENIED, message=_wrong_key(name)))
 
 
 def unread() -> Refusal:
     """For everybody but members, until the rules were read."""
     text = "this process has not read yet who may do what; nothing was done"
-    return Refusal(kind=Class.UNAVAILABLE, message=text)
+    return Refusal(kind=ErrorCode.UNAVAILABLE, message=text)

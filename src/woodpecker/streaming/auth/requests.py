@@ -11,10 +11,10 @@ from dataclasses import replace
 from typing import Any, cast
 
 from woodpecker.streaming import requests
-from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard, unread
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
 from woodpecker.streaming.core.access import Grant, Right, patterns_seen
 from woodpecker.streaming.core.quotas import channels_problem, limited
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 
@@ -51,7 +51,7 @@ ACTS: dict[type[Request[Any]], str] = {
 """What the audit trail tells of when it was done."""
 
 
-async def ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
+async def ask_as(guard: Authorizer, caller: Principal, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
     """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND, UNAVAILABLE; what ``ask`` raises."""
     if guard.rules is None and not caller.who.is_member:
         raise Refused(unread())
@@ -62,8 +62,8 @@ async def ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) 
     try:
         reply = await _ask_as(guard, caller, request, ask)
     except Refused as error:
-        is_hidden = error.refusal.kind is Class.NOT_FOUND and not caller.who.is_member
-        if is_hidden or error.refusal.kind is Class.DENIED:
+        is_hidden = error.refusal.kind is ErrorCode.NOT_FOUND and not caller.who.is_member
+        if is_hidden or error.refusal.kind is ErrorCode.DENIED:
             what = ACTS.get(kind, kind.__name__)
             guard.note(what, about, caller=caller, refused=str(error))
         raise
@@ -72,7 +72,7 @@ async def ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) 
     return reply
 
 
-async def _ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
+async def _ask_as(guard: Authorizer, caller: Principal, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
     if caller.who.is_member or guard.is_open:  # as before there were users
         return await ask(request)
     match request:
@@ -103,20 +103,20 @@ async def _ask_as(guard: Guard, caller: Caller, request: Request[Any], ask: Ask)
 def members_only() -> Refused:
     """What processes of the service say to one another."""
     text = "only processes of this cluster may ask that: they know its secret"
-    return Refused(Refusal(kind=Class.DENIED, message=text))
+    return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
-def own_name(caller: Caller, name: str) -> str:
+def own_name(caller: Principal, name: str) -> str:
     """What a user calls ``name`` lies among his own: two users never meet at one."""
     return f"{caller.who.user}:{name}" if caller.who.user else name
 
 
-def told_name(caller: Caller, name: str) -> str:
+def told_name(caller: Principal, name: str) -> str:
     """The other way round."""
     return name.removeprefix(f"{caller.who.user}:") if caller.who.user else name
 
 
-async def _check_count(guard: Guard, request: requests.CreateChannel, ask: Ask) -> None:
+async def _check_count(guard: Authorizer, request: requests.CreateChannel, ask: Ask) -> None:
     """Raises: Refused: a quota allows no more channels."""
     limits = [] if guard.rules is None else limited(guard.rules, request.name)
     if not limits or (await ask(requests.Locate(names=(request.name,)))).channels:
@@ -128,29 +128,29 @@ async def _check_count(guard: Guard, request: requests.CreateChannel, ask: Ask) 
             raise Refused(channels_problem(names, most))
 
 
-async def _check(guard: Guard, right: Right, name: str, ask: Ask) -> None:
-    """As ``Guard.check``, for a name that may be that of a partition."""
+async def _check(guard: Authorizer, right: Right, name: str, ask: Ask) -> None:
+    """As ``Authorizer.check``, for a name that may be that of a partition."""
     topic = ""
-    if guard.needs_topic(name, CALLER.get()):
+    if guard.needs_topic(name, PRINCIPAL.get()):
         found = await ask(requests.Locate(names=(name,)))
         topic = next((channel.topic for channel in found.channels), "")
     guard.check(right, name, topic)
 
 
-async def _create(guard: Guard, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
-    refusal = guard.refusal(Right.MANAGE, request.name, CALLER.get())
+async def _create(guard: Authorizer, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
+    refusal = guard.refusal(Right.MANAGE, request.name, PRINCIPAL.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
     if request.exist_ok:  # opens what is there
         found = await ask(requests.Locate(names=(request.name,)))
         if seen := _seen(guard, found.channels):
             return seen[0]
-    text = f"{CALLER.get().who} may not create {request.name!r}: that takes the right manage"
-    raise Refused(Refusal(kind=Class.DENIED, message=text))
+    text = f"{PRINCIPAL.get().who} may not create {request.name!r}: that takes the right manage"
+    raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 async def _list(
-    guard: Guard, caller: Caller, request: requests.ListChannels, ask: Ask
+    guard: Authorizer, caller: Principal, request: requests.ListChannels, ask: Ask
 ) -> requests.Channels:
     """Page by page through the names that he may know of: others are not even read."""
     assert guard.rules is not None  # or he was refused
@@ -172,12 +172,12 @@ async def _list(
     return requests.Channels(channels=found)
 
 
-def _seen(guard: Guard, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
+def _seen(guard: Authorizer, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
     return [channel for channel in channels if guard.sees(channel.name, channel.topic)]
 
 
 async def _of_own_broadcast(
-    caller: Caller, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
+    caller: Principal, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
 ) -> requests.BroadcastInfo:
     """Keys and resources of two users are never the same."""
     own: Request[Any] = replace(request, key=own_name(caller, request.key))

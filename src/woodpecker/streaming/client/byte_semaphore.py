@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 
 
-class Room:
+class ByteSemaphore:
     """Bytes that may be queued; one item is always admitted when there is nothing else."""
 
     def __init__(self, limit_bytes: int) -> None:

@@ -11,7 +11,7 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.routing import Route, pause_ms
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP
-from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Request
 
 # For who has reached nobody of the service yet.
@@ -62,7 +62,7 @@ async def ask_coordinator(
 
     async def once() -> Reply:
         nonlocal attempt
-        met = Refusal(kind=Class.UNAVAILABLE, message="no address is known")
+        met = Refusal(kind=ErrorCode.UNAVAILABLE, message="no address is known")
         refused: dict[str, Refusal] = {}
         leader = ""
         for address in list(routing.candidates()):
@@ -111,7 +111,7 @@ class _Question(Generic[Reply]):
             return await self._env.dialer.endpoint(address).call(request)
         except Refused as error:
             self._is_out = False
-            self._is_unknown = self._is_unknown or error.refusal.kind is Class.UNKNOWN
+            self._is_unknown = self._is_unknown or error.refusal.kind is ErrorCode.UNKNOWN
             raise
 
     async def until_answered(self, once: Callable[[], Awaitable[Reply]]) -> Reply:
@@ -133,7 +133,7 @@ class _Question(Generic[Reply]):
         because = (self._env.routing.trouble or "nobody answered") if met is None else met.message
         seconds = self._env.timeout_ms / 1000
         text = f"{self._what}: not done within {seconds:g} s: {because}"
-        is_away = met is None or met.kind is Class.UNAVAILABLE
+        is_away = met is None or met.kind is ErrorCode.UNAVAILABLE
         if is_away and self._env.routing.map is EMPTY_MAP:
             text += ADVICE
         if self._changes and (self._is_unknown or self._is_out):

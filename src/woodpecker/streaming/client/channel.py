@@ -30,7 +30,12 @@ from woodpecker.streaming.client.places import (
 )
 from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.subscription_admin import Lag, Standing, SubscriptionState, sum_of
+from woodpecker.streaming.client.subscription_admin import (
+    Lag,
+    SubscriptionAdmin,
+    SubscriptionState,
+    sum_of,
+)
 from woodpecker.streaming.client.subscriptions import Subscription
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -304,8 +309,8 @@ class Channel:
             await self._standing.delete(cursor)
 
     @property
-    def _standing(self) -> Standing:
-        return Standing(self._env, self._lanes.consume(self.pchannel), self._info)
+    def _standing(self) -> SubscriptionAdmin:
+        return SubscriptionAdmin(self._env, self._lanes.consume(self.pchannel), self._info)
 
     async def read_point(self) -> Position:
         """Where one must have read to, to have seen all that was acknowledged before this call.

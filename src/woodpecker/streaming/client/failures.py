@@ -19,20 +19,22 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.streaming.core.quotas import QUOTA
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
-ROUTING = frozenset({Class.MOVED, Class.UNKNOWN, Class.NOT_LEADER})  # somebody else may do it
-WAITING = frozenset({Class.LATER, Class.UNAVAILABLE})  # the same one may do it later
-HANDLED = ROUTING | WAITING | {Class.GAP}  # never shown before the deadline
+ROUTING = frozenset(
+    {ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.NOT_LEADER}
+)  # somebody else may do it
+WAITING = frozenset({ErrorCode.LATER, ErrorCode.UNAVAILABLE})  # the same one may do it later
+HANDLED = ROUTING | WAITING | {ErrorCode.GAP}  # never shown before the deadline
 
-_PLAIN: dict[Class, type[WoodpeckerError]] = {
-    Class.EXPIRED: ProducerExpired,
-    Class.EXISTS: AlreadyExists,
-    Class.GONE: NotFound,
-    Class.NOT_FOUND: NotFound,
-    Class.CORRUPT: Corrupt,
-    Class.INVALID: InvalidRequest,
-    Class.DENIED: InvalidRequest,
+_PLAIN: dict[ErrorCode, type[WoodpeckerError]] = {
+    ErrorCode.EXPIRED: ProducerExpired,
+    ErrorCode.EXISTS: AlreadyExists,
+    ErrorCode.GONE: NotFound,
+    ErrorCode.NOT_FOUND: NotFound,
+    ErrorCode.CORRUPT: Corrupt,
+    ErrorCode.INVALID: InvalidRequest,
+    ErrorCode.DENIED: InvalidRequest,
 }
 
 
@@ -42,13 +44,13 @@ def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     if refusal.reason == QUOTA:
         return Overloaded(text)
     match refusal.kind:
-        case Class.STALE_PRODUCER | Class.FENCED:
+        case ErrorCode.STALE_PRODUCER | ErrorCode.FENCED:
             return Fenced(text, outcome="not_written")
-        case Class.ABORTED:
+        case ErrorCode.ABORTED:
             return Aborted(text, reason=refusal.reason)
-        case Class.CONDITION:
+        case ErrorCode.CONDITION:
             return Conflict(text, actual=refusal.actual)
-        case Class.OUT_OF_RANGE:
+        case ErrorCode.OUT_OF_RANGE:
             return OutOfRange(text, earliest=refusal.earliest)
     return _PLAIN.get(refusal.kind, Unavailable)(text)
 
@@ -58,7 +60,7 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
     late = f"{what}: not written within {timeout_ms / 1000:g} s"
     if refusal is None:
         return NotWritten(f"{late}: nobody served the channel; send it again")
-    if refusal.kind is Class.LATER:
+    if refusal.kind is ErrorCode.LATER:
         return Overloaded(f"{late}: {refusal.message}")
     return NotWritten(f"{late}: {refusal.message}; send it again")
 
@@ -66,8 +68,8 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
 def unknown(refusal: Refusal | None, what: str) -> WoodpeckerError:
     """Of a batch that may be written; ``refusal``: what its last sending met."""
     because = "the stream to its owner has ended" if refusal is None else refusal.message
-    if refusal is not None and refusal.kind is Class.EXPIRED:
+    if refusal is not None and refusal.kind is ErrorCode.EXPIRED:
         return ProducerExpired(f"{what}: {because}; whether it was written is not known")
-    if refusal is not None and refusal.kind is Class.STALE_PRODUCER:
+    if refusal is not None and refusal.kind is ErrorCode.STALE_PRODUCER:
         return Fenced(f"{what}: {because}; whether it was written is not known", outcome="unknown")
     return OutcomeUnknown(f"{what}: {because}; whether it was written is not known")

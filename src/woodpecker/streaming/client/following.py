@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Route
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import MapEntry, Moved
 from woodpecker.streaming.ports import Endpoint, Stream
 
@@ -64,7 +64,7 @@ async def greet(stream: Stream[Out, In], hello: Out, entry: MapEntry) -> In:
             answer = await stream.receive()
     except TimeoutError:
         text = f"{entry.address} does not answer for {entry.pchannel}"
-        raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
+        raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
     if answer is None or isinstance(answer, Moved):
         raise Refused(moved(entry))
     return answer
@@ -73,4 +73,4 @@ async def greet(stream: Stream[Out, In], hello: Out, entry: MapEntry) -> In:
 def moved(entry: MapEntry) -> Refusal:
     """The owner has ended a stream in good order."""
     text = f"{entry.address} serves {entry.pchannel} no longer"
-    return Refusal(kind=Class.MOVED, message=text)
+    return Refusal(kind=ErrorCode.MOVED, message=text)

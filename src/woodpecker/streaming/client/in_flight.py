@@ -23,7 +23,7 @@ from typing import Any
 
 from woodpecker.streaming.client.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.frames import Batch
 
 CUT_BYTES = 256 << 10  # an open draft closes at this size
@@ -107,22 +107,27 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
     match refusal.kind:
         case kind if kind in ROUTING:
             return Verdict.REROUTE
-        case kind if kind is Class.GAP or kind in WAITING:
+        case kind if kind is ErrorCode.GAP or kind in WAITING:
             return Verdict.AGAIN
-        case Class.EXPIRED if may_renew:
+        case ErrorCode.EXPIRED if may_renew:
             return Verdict.RENEW
     if (
-        refusal.kind is Class.ABORTED
+        refusal.kind is ErrorCode.ABORTED
     ):  # no part of the transaction is ever seen, whatever was written
         return Verdict.DROP
     if draft.was_cut:
         return Verdict.END
-    if refusal.kind in (Class.STALE_PRODUCER, Class.EXPIRED, Class.GONE, Class.DENIED):
+    if refusal.kind in (
+        ErrorCode.STALE_PRODUCER,
+        ErrorCode.EXPIRED,
+        ErrorCode.GONE,
+        ErrorCode.DENIED,
+    ):
         return Verdict.END
     return Verdict.DROP
 
 
-class Flight:
+class InFlightWindow:
     """The drafts of one session, in order."""
 
     def __init__(self) -> None:
@@ -268,16 +273,16 @@ class Flight:
         if draft is None:
             return None, Verdict.AGAIN
         draft.is_out = False
-        if refusal.kind is Class.GAP and 0 <= refusal.expected < self.expected:
+        if refusal.kind is ErrorCode.GAP and 0 <= refusal.expected < self.expected:
             # batches that were acknowledged are not known there
-            refusal = Refusal(kind=Class.EXPIRED, message=refusal.message)
+            refusal = Refusal(kind=ErrorCode.EXPIRED, message=refusal.message)
         draft.refusal = refusal
         verdict = judge(draft, refusal, may_renew=is_anonymous and not self.has_cut)
-        if refusal.kind is Class.UNKNOWN:
+        if refusal.kind is ErrorCode.UNKNOWN:
             draft.was_cut = True
         elif refusal.kind in WAITING:
             self._paused_until_ms = now_ms + (refusal.after_ms or RETRY_MS)
-        elif refusal.kind is Class.GAP and draft is self.flying[0]:
+        elif refusal.kind is ErrorCode.GAP and draft is self.flying[0]:
             self._paused_until_ms = max(self._paused_until_ms, now_ms + RETRY_MS)
         if verdict is Verdict.DROP:
             self.drop(draft)

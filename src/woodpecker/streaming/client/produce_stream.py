@@ -16,9 +16,9 @@ from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error, unk
 from woodpecker.streaming.client.following import follow_owner, greet, moved
 from woodpecker.streaming.client.in_flight import RETRY_MS, Draft, Verdict
 from woodpecker.streaming.client.routing import Route
-from woodpecker.streaming.client.session import Session, Standing
+from woodpecker.streaming.client.session import AttachState, Session
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
     Ack,
     Attached,
@@ -138,7 +138,7 @@ class ProduceLane:
 
     def keep_alive(self, session: Session, txn: int) -> None:
         """Tell the owner that a transaction is still wanted; nothing if there is no stream now."""
-        if self._link is not None and session.standing is Standing.ATTACHED:
+        if self._link is not None and session.standing is AttachState.ATTACHED:
             self._keep_alives[session.number, txn] = None
             self._wakeup.wake()
 
@@ -174,7 +174,7 @@ class ProduceLane:
             sender.cancel()
             self._keep_alives.clear()
             for session in self._sessions.values():
-                session.standing = Standing.AWAY
+                session.standing = AttachState.AWAY
                 session.lose(session.flight.on_break())
                 self._leave_hole(session)
             await asyncio.gather(sender, return_exceptions=True)
@@ -208,10 +208,10 @@ class ProduceLane:
         while self._dirty:
             number = next(iter(self._dirty))
             session = self._sessions[number]
-            if session.standing is not Standing.ATTACHED:
+            if session.standing is not AttachState.ATTACHED:
                 del self._dirty[number]
                 if self._may_attach(session, now_ms, pauses):
-                    session.standing = Standing.ATTACHING
+                    session.standing = AttachState.ATTACHING
                     return session.attach(), None
                 continue
             session.fail_broken()
@@ -233,7 +233,7 @@ class ProduceLane:
         return None, min(pauses, default=None)
 
     def _may_attach(self, session: Session, now_ms: float, pauses: list[float]) -> bool:
-        is_waiting = session.ended_by is None and session.standing is Standing.AWAY
+        is_waiting = session.ended_by is None and session.standing is AttachState.AWAY
         # an ephemeral's refusal bears no sequence either: it would be taken for one of the session
         if not (is_waiting and session.flight.is_quiet and not session.flight.ephemerals):
             return False
@@ -268,7 +268,7 @@ class ProduceLane:
                 self._on_refused(link, frame)
             case Attached():
                 session = self._sessions.get(frame.session)
-                if session is not None and session.standing is Standing.ATTACHING:
+                if session is not None and session.standing is AttachState.ATTACHING:
                     self._on_attached(session, frame)
             case Credit():
                 link.credit_bytes += frame.size_bytes
@@ -297,7 +297,7 @@ class ProduceLane:
         session = self._sessions.get(frame.session)
         refusal = frame.refusal
         now_ms = self._env.runtime.monotonic_ms()
-        if session is not None and session.standing is Standing.ATTACHING:
+        if session is not None and session.standing is AttachState.ATTACHING:
             self._on_attach_refused(link, session, refusal, now_ms)
             return
         link.answered(frame.session)
@@ -315,7 +315,7 @@ class ProduceLane:
                 session.fail(draft, as_error(refusal, session.what))
                 self._leave_hole(session)
             case Verdict.RENEW:
-                session.standing = Standing.AWAY
+                session.standing = AttachState.AWAY
             case Verdict.END:
                 self._end(session, draft.refusal or refusal)
             case Verdict.REROUTE:
@@ -330,8 +330,8 @@ class ProduceLane:
     def _on_attach_refused(
         self, link: _Link, session: Session, refusal: Refusal, now_ms: float
     ) -> None:
-        session.standing = Standing.AWAY
-        if refusal.kind is Class.EXPIRED:
+        session.standing = AttachState.AWAY
+        if refusal.kind is ErrorCode.EXPIRED:
             why = session.on_forgotten(refusal.message)
             if why is not None:
                 self._end(session, why)

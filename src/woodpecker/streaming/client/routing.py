@@ -15,7 +15,7 @@ from woodpecker.core.backoff import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap, applied
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
     Close,
     DiscoverHello,
@@ -104,7 +104,7 @@ class Routing:
         """``address`` leads, or at least answers; "": nobody knows."""
         self._leader = address
 
-    def report(self, entry: MapEntry, kind: Class) -> None:
+    def report(self, entry: MapEntry, kind: ErrorCode) -> None:
         """Tell the coordinator what was met at an owner; once for each term."""
         key = (entry.pchannel, entry.term)
         if key in self._reported:
@@ -164,7 +164,7 @@ class Routing:
         if after is None:
             if change.since is None:
                 text = "the map and its digest differ"
-                raise Refused(Refusal(kind=Class.CORRUPT, message=text))
+                raise Refused(Refusal(kind=ErrorCode.CORRUPT, message=text))
             await stream.send(Report(resend_map=True))
         elif after is not self.map:
             self.map = after
@@ -230,7 +230,7 @@ class Route:
         self._attempt += 1
         pause = pause_ms(self._attempt, self._runtime.random())
         self._again_at_ms = self._runtime.monotonic_ms() + max(pause, refusal.after_ms)
-        if refusal.kind in (Class.MOVED, Class.UNKNOWN):
+        if refusal.kind in (ErrorCode.MOVED, ErrorCode.UNKNOWN):
             self._routing.report(entry, refusal.kind)
 
     def worked(self) -> None:

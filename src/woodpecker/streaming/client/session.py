@@ -9,12 +9,12 @@ from enum import Enum, auto
 from typing import Any
 
 from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, WoodpeckerError
-from woodpecker.streaming.client.byte_semaphore import Room
+from woodpecker.streaming.client.byte_semaphore import ByteSemaphore
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import as_error, unknown, unwritten
-from woodpecker.streaming.client.in_flight import NO_TXN, Draft, Flight
+from woodpecker.streaming.client.in_flight import NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import Position, positions
 from woodpecker.streaming.frames import Ack, Attach, Attached
 
@@ -84,7 +84,7 @@ class Flush:
             self.future.set_exception(copy(self._error))
 
 
-class Standing(Enum):
+class AttachState(Enum):
     """Of a session on the present stream."""
 
     AWAY = auto()
@@ -118,9 +118,9 @@ class Session:
         self.producer = name or ""
         self.epoch = -1
         self.grant_tick = -1
-        self.standing = Standing.AWAY
-        self.flight = Flight()
-        self.room = Room(QUEUE_BYTES)
+        self.standing = AttachState.AWAY
+        self.flight = InFlightWindow()
+        self.room = ByteSemaphore(QUEUE_BYTES)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
         self.transactions: set[int] = set()  # open ones that have a batch
@@ -217,7 +217,7 @@ class Session:
     def on_attached(self, frame: Attached) -> Refusal | None:
         """The session stands. Returns: why it is over, if it does not."""
         is_new = self.epoch < 0
-        self.standing = Standing.ATTACHED
+        self.standing = AttachState.ATTACHED
         if is_new:
             self.producer, self.epoch = frame.producer, frame.epoch
             self.grant_tick = frame.grant_tick
@@ -231,11 +231,11 @@ class Session:
     def on_forgotten(self, why: str) -> Refusal | None:
         """The session is not known any more: take a new one if that can do no harm. Returns: else, why."""
         refusal = Refusal(
-            kind=Class.EXPIRED, message=f"the session of this producer is gone: {why}"
+            kind=ErrorCode.EXPIRED, message=f"the session of this producer is gone: {why}"
         )
         if self.is_anonymous and not self.flight.has_cut and not self.transactions:
             self.flight.is_forgotten = True
-            self.standing = Standing.AWAY
+            self.standing = AttachState.AWAY
             self._wake(self)
             return None
         return refusal
@@ -246,11 +246,11 @@ class Session:
             return None
         may_renew = self.is_anonymous and not self.transactions
         if self.flight.leave_hole(may_renew=may_renew):
-            self.standing = Standing.AWAY
+            self.standing = AttachState.AWAY
             self._wake(self)
             return None
         text = "a batch was given up while later ones were under way on a stream that was cut"
-        return Refusal(kind=Class.INVALID, message=text)
+        return Refusal(kind=ErrorCode.INVALID, message=text)
 
     def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
         """It is durable."""
@@ -284,9 +284,9 @@ class Session:
         """The session is over: everything on its way fails, each by what is known of it."""
         kind = None if refusal is None else refusal.kind
         ended: WoodpeckerError
-        is_invalid = kind is Class.INVALID and not self.opened.done()  # as it was asked for
+        is_invalid = kind is ErrorCode.INVALID and not self.opened.done()  # as it was asked for
         if refusal is not None and (
-            is_invalid or kind in (Class.STALE_PRODUCER, Class.GONE, Class.DENIED)
+            is_invalid or kind in (ErrorCode.STALE_PRODUCER, ErrorCode.GONE, ErrorCode.DENIED)
         ):
             ended = as_error(refusal, self.what)
         else:

@@ -77,7 +77,7 @@ def sum_of(lags: Sequence[Lag]) -> Lag:
     )
 
 
-class Standing:
+class SubscriptionAdmin:
     """Of the subscriptions of one channel. Raises, in all methods: NotFound, Unavailable."""
 
     def __init__(self, env: Environment, lane: ConsumeLane, info: ChannelInfo) -> None:

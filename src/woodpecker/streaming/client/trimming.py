@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import Fenced, NotFound, OutOfRange
-from woodpecker.streaming.client.subscription_admin import Standing
+from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
 
@@ -51,9 +51,9 @@ def all_of(parts: Sequence[ChannelTrim]) -> ChannelTrim:
 
 
 async def trim(
-    standing: Standing, start: Start, *, dry_run: bool, hold: bool, count_for_s: float
+    standing: SubscriptionAdmin, start: Start, *, dry_run: bool, hold: bool, count_for_s: float
 ) -> ChannelTrim:
-    """Let the channel begin with the first message from ``start`` on. Raises: as ``Standing``; OutOfRange."""
+    """Let the channel begin with the first message from ``start`` on. Raises: as ``SubscriptionAdmin``; OutOfRange."""
     cursors = await standing.states()
     place = replace(await _place(standing, start), index=0)  # what was written as one goes as one
     behind = [one for one in cursors if one.done < place and await _has_left(standing, one, place)]
@@ -78,7 +78,7 @@ async def trim(
     )
 
 
-async def _place(standing: Standing, start: Start) -> Position:
+async def _place(standing: SubscriptionAdmin, start: Start) -> Position:
     try:
         return await standing.first_from(start)
     except OutOfRange as error:
@@ -87,7 +87,7 @@ async def _place(standing: Standing, start: Start) -> Position:
         return await standing.first_from(BEGINNING)  # all of that is gone already
 
 
-async def _has_left(standing: Standing, cursor: CursorState, place: Position) -> bool:
+async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, place: Position) -> bool:
     """Whether a message between the two is still to come to it."""
     try:
         return await standing.has_between(cursor, place)
@@ -95,7 +95,7 @@ async def _has_left(standing: Standing, cursor: CursorState, place: Position) ->
         return True
 
 
-async def _move(standing: Standing, cursor: CursorState, place: Position) -> None:
+async def _move(standing: SubscriptionAdmin, cursor: CursorState, place: Position) -> None:
     try:
         await standing.commit(cursor, place)
     except (Fenced, NotFound):  # taken over, or deleted, meanwhile: whoever did it sees to it

@@ -15,7 +15,7 @@ from dataclasses import replace
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.balancing import Balancer
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.membership import Membership
@@ -52,7 +52,7 @@ class Assigner:
 
     def __init__(
         self,
-        means: Means,
+        means: CoordinatorContext,
         membership: Membership,
         balancer: Balancer,
         publisher: Publisher,

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Mapping
 
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core import balance
 from woodpecker.streaming.core.assignment import NodeLife
 from woodpecker.streaming.core.balance import Load, Move
-from woodpecker.streaming.core.fleet import Standing
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -27,7 +27,7 @@ _log = logging.getLogger("woodpecker.streaming")
 class Balancer:
     """Decides by what nodes report; counts what it has just given away. One event loop."""
 
-    def __init__(self, means: Means, membership: Membership) -> None:
+    def __init__(self, means: CoordinatorContext, membership: Membership) -> None:
         self._runtime = means.runtime
         self._membership = membership
         self._settings = means.settings
@@ -113,7 +113,7 @@ class Balancer:
         """Loads by living node and pchannel."""
         held: dict[str, dict[str, Load]] = {}
         for name, node in self._membership.fleet.nodes.items():
-            if self._membership.standing(name, node.record.incarnation) is Standing.LIVE:
+            if self._membership.standing(name, node.record.incarnation) is NodeHealth.LIVE:
                 held[name] = {}
         for name, record in records.items():
             if record.owner is None or record.owner.node not in held:

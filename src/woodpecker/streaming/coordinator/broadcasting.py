@@ -15,7 +15,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core import broadcasts
@@ -30,7 +30,7 @@ from woodpecker.streaming.core.records import (
     VchannelRecord,
     partition_name,
 )
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Position
 from woodpecker.streaming.requests import (
     AppendControl,
@@ -45,8 +45,8 @@ from woodpecker.streaming.requests import (
 AT_ONCE = 256  # broadcasts
 APPENDS_AT_ONCE = 64
 AGAIN_MS = 1_000.0
-HEALS = (Class.LATER, Class.MOVED, Class.UNKNOWN, Class.UNAVAILABLE)
-GONE = (Class.GONE, Class.NOT_FOUND)
+HEALS = (ErrorCode.LATER, ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE)
+GONE = (ErrorCode.GONE, ErrorCode.NOT_FOUND)
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -64,10 +64,10 @@ class _Task:
         self.settled = asyncio.Event()  # done, parked, or not begun
 
 
-class BroadcastDesk:
+class BroadcastManager:
     """See the module. One event loop."""
 
-    def __init__(self, means: Means, owners: Owners) -> None:
+    def __init__(self, means: CoordinatorContext, owners: Owners) -> None:
         self._records = means.records
         self._runtime = means.runtime
         self._owners = owners
@@ -124,7 +124,7 @@ class BroadcastDesk:
         """As it is. Raises: Refused(NOT_FOUND)."""
         record = await self._load(request.key)
         if record is None:
-            raise _refused(Class.NOT_FOUND, f"there is no broadcast {request.key!r}")
+            raise _refused(ErrorCode.NOT_FOUND, f"there is no broadcast {request.key!r}")
         return _told(record)
 
     async def list(self, request: ListBroadcasts) -> BroadcastList:
@@ -141,7 +141,9 @@ class BroadcastDesk:
         task = self._by_key.get(request.key)
         if task is None or task.record is None or task.record.state is not BroadcastState.PARKED:
             info = await self.get(GetBroadcast(key=request.key))
-            raise _refused(Class.INVALID, f"broadcast {request.key!r} is {info.state}, not parked")
+            raise _refused(
+                ErrorCode.INVALID, f"broadcast {request.key!r} is {info.state}, not parked"
+            )
         decide = partial(_resumed, skip=request.skip)
         stored = await self._records.change(keys.broadcast(task.number), decide)
         task.record = stored.record
@@ -156,25 +158,27 @@ class BroadcastDesk:
         if not 1 <= len(request.targets) <= most or len(set(request.targets)) < len(
             request.targets
         ):
-            raise _refused(Class.INVALID, f"a broadcast has 1 to {most} targets, each named once")
+            raise _refused(
+                ErrorCode.INVALID, f"a broadcast has 1 to {most} targets, each named once"
+            )
         if len(request.type) > TYPE_MAX_CHARS:  # owners would refuse it when it has to finish
             raise _refused(
-                Class.INVALID,
+                ErrorCode.INVALID,
                 f"a type of {len(request.type)} characters; allowed are {TYPE_MAX_CHARS}",
             )
         limit = self._settings.broadcast_payload_bytes
         if len(request.payload) > limit:
             size = len(request.payload)
             raise _refused(
-                Class.INVALID,
+                ErrorCode.INVALID,
                 f"a payload of {size} bytes: a broadcast may carry {limit}; refer to a larger one",
             )
         if len(self._tasks) >= AT_ONCE:
-            raise _refused(Class.LATER, f"{AT_ONCE} broadcasts are under way: ask again")
+            raise _refused(ErrorCode.LATER, f"{AT_ONCE} broadcasts are under way: ask again")
 
     def _check_ready(self) -> None:
         if not self._is_ready:
-            raise _refused(Class.LATER, "unfinished broadcasts are being looked for: ask again")
+            raise _refused(ErrorCode.LATER, "unfinished broadcasts are being looked for: ask again")
 
     async def _find(self, key: str) -> BroadcastInfo | None:
         """What has become of the key; None: nothing was begun under it."""
@@ -183,7 +187,7 @@ class BroadcastDesk:
             return await self._follow(task)
         record = await self._load(key)
         if record is not None and record.state is not BroadcastState.DONE:
-            raise _refused(Class.LATER, f"broadcast {key!r} is being taken over: ask again")
+            raise _refused(ErrorCode.LATER, f"broadcast {key!r} is being taken over: ask again")
         return None if record is None else _told(record)
 
     async def _load(self, key: str) -> BroadcastRecord | None:
@@ -203,7 +207,7 @@ class BroadcastDesk:
         most = self._settings.broadcast_targets
         if len(heads) + len(others) > most:
             text = f"these channels have {len(heads) + len(others)} partitions; a broadcast reaches {most}"
-            raise _refused(Class.INVALID, text)
+            raise _refused(ErrorCode.INVALID, text)
         return tuple((record.name, record.vcid) for record in (*heads, *others))
 
     async def _active(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
@@ -217,7 +221,7 @@ class BroadcastDesk:
             text = (
                 f"there is no channel {', '.join(missing)}; `woodpecker channel create` makes one"
             )
-            raise _refused(Class.NOT_FOUND, text)
+            raise _refused(ErrorCode.NOT_FOUND, text)
         return [record for record in found if record is not None]
 
     async def _channel(self, name: str) -> VchannelRecord | None:
@@ -267,7 +271,7 @@ class BroadcastDesk:
             task.error = error
         if task.record is None or broadcasts.is_tombstone(task.record):
             text = f"broadcast {task.key!r} was begun by another coordinator: ask again"
-            task.error = task.error or _refused(Class.LATER, text)
+            task.error = task.error or _refused(ErrorCode.LATER, text)
             self._drop(task)
             return
         await self._finish(task)
@@ -370,7 +374,7 @@ class BroadcastDesk:
         except Deposed:
             text = "a newer coordinator takes the ids of broadcasts"
             self._on_deposed(text)
-            raise _refused(Class.LATER, text) from None
+            raise _refused(ErrorCode.LATER, text) from None
         return self._counters
 
     async def _unlist(self, number: int) -> None:
@@ -436,7 +440,7 @@ class BroadcastDesk:
 def _abandon(task: _Task) -> None:
     """Whoever waits is told that it may go on elsewhere."""
     text = f"the coordinator steps down: another one goes on with {task.key!r}, ask it"
-    task.error = task.error or _refused(Class.UNKNOWN, text)
+    task.error = task.error or _refused(ErrorCode.UNKNOWN, text)
     task.settled.set()
 
 
@@ -490,5 +494,5 @@ def _told(record: BroadcastRecord) -> BroadcastInfo:
     )
 
 
-def _refused(kind: Class, message: str) -> Refused:
+def _refused(kind: ErrorCode, message: str) -> Refused:
     return Refused(Refusal(kind=kind, message=message))

@@ -16,7 +16,7 @@ from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.core import topic_attributes
 from woodpecker.streaming.core.records import Life, VchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel
 
@@ -86,7 +86,7 @@ class Changes:
             text = (
                 f"channel {record.name!r} has {record.partitions} partitions; it can only get more"
             )
-            raise Refused(Refusal(kind=Class.INVALID, message=text))
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if count > record.partitions:
             await self._partitions.check(record.name, count)
             await self._partitions.make(record, record.partitions, count)
@@ -133,10 +133,10 @@ def _changed(
 def no_channel(name: str) -> Refused:
     """The refusal for a name that no channel has."""
     text = f"there is no channel {name!r}; `woodpecker channel list` shows those there are"
-    return Refused(Refusal(kind=Class.NOT_FOUND, message=text))
+    return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
 
 
 def is_partition(record: VchannelRecord) -> Refused:
     """The refusal for a request that names a partition instead of its topic."""
     text = f"channel {record.name!r} is a partition of {record.topic!r}: name that one"
-    return Refused(Refusal(kind=Class.INVALID, message=text))
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

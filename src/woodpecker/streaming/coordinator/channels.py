@@ -20,14 +20,14 @@ from typing import TypeVar
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
@@ -57,7 +57,7 @@ Reply = TypeVar("Reply")
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class ChannelDesk:
+class ChannelManager:
     """See the module. One event loop; memory does not grow with the number of channels.
 
     Args:
@@ -67,7 +67,7 @@ class ChannelDesk:
 
     def __init__(
         self,
-        means: Means,
+        means: CoordinatorContext,
         owners: Owners,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         add_own: Callable[[int], Awaitable[None]],
@@ -146,7 +146,7 @@ class ChannelDesk:
         if request.exist_ok or (request.request and made.request == request.request):
             return _told(made)
         raise _refused(
-            Class.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
+            ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
         )
 
     async def _check_level(self) -> None:
@@ -155,7 +155,7 @@ class ChannelDesk:
                 "partitions and names that begin with _ need feature level 2: raise it with `woodpecker "
                 "cluster upgrade` once all members are new"
             )
-            raise _refused(Class.INVALID, text)
+            raise _refused(ErrorCode.INVALID, text)
 
     async def _made(self, request: CreateChannel, topic: str = "") -> VchannelRecord:
         """The channel as it is, made now or before. Raises: as ``create``."""
@@ -293,7 +293,7 @@ class ChannelDesk:
         try:
             await self._partitions.make(seen.record, 1, seen.record.partitions)
         except Refused as error:
-            if error.refusal.kind is Class.EXISTS:
+            if error.refusal.kind is ErrorCode.EXISTS:
                 await self._finish_once(name, await self._advance(name, seen, Life.DELETING))
             raise
 
@@ -336,7 +336,7 @@ class ChannelDesk:
                 deletion = DeleteCursor(pchannel=pchannel, vcid=vcid, cursor=cursor.cursor)
                 await self._owners.call(pchannel, partial(_same, deletion))
         except Refused as error:
-            if error.refusal.kind not in (Class.GONE, Class.NOT_FOUND):
+            if error.refusal.kind not in (ErrorCode.GONE, ErrorCode.NOT_FOUND):
                 raise
 
     # --- what was left half done ---
@@ -421,16 +421,18 @@ def _check_retention(request: CreateChannel) -> None:
     """What is below 1 would let go of every message as soon as it is written."""
     age_s = request.retention_age_s
     if age_s is not None and age_s < 1:
-        raise _refused(Class.INVALID, f"retention_age_s is {age_s}: give at least 1, or none")
+        raise _refused(ErrorCode.INVALID, f"retention_age_s is {age_s}: give at least 1, or none")
     if request.retention_bytes is not None:
-        raise _refused(Class.INVALID, "retention_bytes is not enforced yet: use retention_age_s")
+        raise _refused(
+            ErrorCode.INVALID, "retention_bytes is not enforced yet: use retention_age_s"
+        )
 
 
 def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | None) -> None:
     """A late repeat does not make again what was deleted since."""
     if tombstone is not None and request.request and tombstone.request == request.request:
         text = f"channel {request.name!r} was made by this request, and deleted since"
-        raise _refused(Class.GONE, text)
+        raise _refused(ErrorCode.GONE, text)
 
 
 def _told(record: VchannelRecord) -> Channel:
@@ -449,5 +451,5 @@ def _told(record: VchannelRecord) -> Channel:
     )
 
 
-def _refused(kind: Class, message: str, *, after_ms: int = 0) -> Refused:
+def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:
     return Refused(Refusal(kind=kind, message=message, after_ms=after_ms))

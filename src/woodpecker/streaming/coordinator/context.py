@@ -9,7 +9,7 @@ from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
-from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.settings import StreamSettings
 
 MakeLog = Callable[[str], Awaitable[str]]
@@ -23,7 +23,7 @@ async def never(_address: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Means:
+class CoordinatorContext:
     """See the module.
 
     Attributes:
@@ -46,5 +46,5 @@ class Means:
     epoch: int
     may_decide: Callable[[], bool]
     on_deposed: Callable[[str], None]
-    ears: Ears
+    ears: ReachabilityProbe
     refuses: Refuses = never

@@ -17,11 +17,11 @@ from contextlib import suppress
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.core import fleet
-from woodpecker.streaming.core.assignment import HOLDING, NodeLife, Sight
-from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, Standing
+from woodpecker.streaming.core.assignment import HOLDING, NodeLife, OwnerObservation
+from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.quotas import Use, together
 from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.records import NodeRecord, Owner
@@ -45,7 +45,7 @@ class Membership:
         on_change: something is known that was not: of this pchannel, or (None) of nodes.
     """
 
-    def __init__(self, means: Means, on_change: Callable[[str | None], None]) -> None:
+    def __init__(self, means: CoordinatorContext, on_change: Callable[[str | None], None]) -> None:
         self._records = means.records
         self._runtime = means.runtime
         self._dialer = means.dialer
@@ -121,7 +121,7 @@ class Membership:
         self._gone_ms = {
             name: self._gone_ms.get(name, now_ms)
             for name, node in self.fleet.nodes.items()
-            if self.standing(name, node.record.incarnation) is Standing.GONE
+            if self.standing(name, node.record.incarnation) is NodeHealth.GONE
             and not node.record.frozen
         }
         return [name for name, since in self._gone_ms.items() if now_ms - since >= FORGET_MS]
@@ -137,7 +137,7 @@ class Membership:
 
     # --- what others ask ---
 
-    def standing(self, node: str, incarnation: str) -> Standing:
+    def standing(self, node: str, incarnation: str) -> NodeHealth:
         """Of one life of a node."""
         return self.fleet.standing(node, incarnation, self._runtime.monotonic_ms(), self._ttl_ms)
 
@@ -146,13 +146,13 @@ class Membership:
         nodes = self.fleet.nodes.items()
         return Counter(self.standing(name, node.record.incarnation) for name, node in nodes)
 
-    def sight(self, owner: Owner, pchannel: str) -> Sight:
+    def sight(self, owner: Owner, pchannel: str) -> OwnerObservation:
         """Of one owner of a pchannel."""
         node = self.fleet.nodes.get(owner.node)
         standing = self.standing(owner.node, owner.incarnation)
         if node is None or node.record.incarnation != owner.incarnation:
-            return Sight(standing=standing, is_heard=False)
-        return Sight(
+            return OwnerObservation(standing=standing, is_heard=False)
+        return OwnerObservation(
             standing=standing,
             is_heard=node.is_heard(self._runtime.monotonic_ms()),
             status=self._statuses.get(owner.node, {}).get(pchannel),

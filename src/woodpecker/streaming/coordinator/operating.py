@@ -8,12 +8,12 @@ from dataclasses import replace
 from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core.assignment import HOLDING
-from woodpecker.streaming.core.fleet import Node, Standing
+from woodpecker.streaming.core.fleet import Node, NodeHealth
 from woodpecker.streaming.core.records import NodeRecord, Owner, PchannelRecord, Policy
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import (
     ClusterState,
@@ -32,7 +32,11 @@ class Operations:
     """See the module. One event loop."""
 
     def __init__(
-        self, means: Means, membership: Membership, assigner: Assigner, balancer: Balancer
+        self,
+        means: CoordinatorContext,
+        membership: Membership,
+        assigner: Assigner,
+        balancer: Balancer,
     ) -> None:
         self._records = means.records
         self._runtime = means.runtime
@@ -60,7 +64,7 @@ class Operations:
         """A planned move. Raises: Refused: NOT_FOUND; INVALID: that node may get nothing."""
         record = self._assigner.record(request.pchannel)
         if record is None:
-            raise _refused(Class.NOT_FOUND, f"there is no pchannel {request.pchannel!r}")
+            raise _refused(ErrorCode.NOT_FOUND, f"there is no pchannel {request.pchannel!r}")
         owner = "" if record.owner is None else record.owner.node
         if request.node:
             life = self._balancer.life(request.node)
@@ -69,7 +73,7 @@ class Operations:
         if life is None:
             what = f"node {request.node} is none that" if request.node else "no other node"
             raise _refused(
-                Class.INVALID,
+                ErrorCode.INVALID,
                 f"{what} may be given pchannel {request.pchannel}: `woodpecker cluster status` shows the "
                 "nodes' states",
             )
@@ -95,7 +99,7 @@ class Operations:
     async def _change(self, node: str, make: Callable[[NodeRecord], NodeRecord]) -> None:
         def decide(before: NodeRecord | None) -> NodeRecord:
             if before is None or before.is_forgotten:
-                raise _refused(Class.NOT_FOUND, f"no node {node!r} has ever registered")
+                raise _refused(ErrorCode.NOT_FOUND, f"no node {node!r} has ever registered")
             return make(before)
 
         await self._records.change(NODES.key(node), decide)
@@ -122,7 +126,7 @@ class Operations:
             incarnation=record.incarnation,
             address=record.address,
             zone=record.zone,
-            is_alive=standing is not Standing.GONE,
+            is_alive=standing is not NodeHealth.GONE,
             draining=record.draining,
             frozen=record.frozen,
             pchannels=sorted(owned),
@@ -130,7 +134,7 @@ class Operations:
             safe_to_terminate=(
                 not owned
                 and (
-                    standing is Standing.GONE
+                    standing is NodeHealth.GONE
                     or (record.draining and is_free and node.is_heard(now_ms))
                 )
             ),
@@ -168,5 +172,5 @@ class Operations:
         )
 
 
-def _refused(kind: Class, message: str) -> Refused:
+def _refused(kind: ErrorCode, message: str) -> Refused:
     return Refused(Refusal(kind=kind, message=message))

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from woodpecker.core.backoff import delay_ms
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Assignment, PchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Request
 
 PATIENCE_MS = 8_000  # below the 10 s after which whoever asks the coordinator would not hear why
@@ -17,7 +17,7 @@ NOBODY = (
     "no streaming node serves it: start one with `woodpecker node serve`, or see in `woodpecker cluster status` "
     "what it waits for"
 )
-ASK_AGAIN = (Class.MOVED, Class.LATER, Class.UNKNOWN, Class.UNAVAILABLE)
+ASK_AGAIN = (ErrorCode.MOVED, ErrorCode.LATER, ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE)
 
 Reply = TypeVar("Reply")
 
@@ -25,7 +25,9 @@ Reply = TypeVar("Reply")
 class Owners:
     """See the module. ``record``: the newest known record of a pchannel. Any number of tasks."""
 
-    def __init__(self, means: Means, record: Callable[[str], PchannelRecord | None]) -> None:
+    def __init__(
+        self, means: CoordinatorContext, record: Callable[[str], PchannelRecord | None]
+    ) -> None:
         self._runtime = means.runtime
         self._dialer = means.dialer
         self._record = record
@@ -60,7 +62,7 @@ class Owners:
                     reason = str(error)
             if self._runtime.monotonic_ms() >= until_ms:
                 text = f"pchannel {pchannel} could not be asked for {patience_ms / 1000:.0f} s: {reason}"
-                raise Refused(Refusal(kind=Class.UNKNOWN, message=text, after_ms=1_000))
+                raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text, after_ms=1_000))
             attempt += 1
             chance = self._runtime.random()
             await self._runtime.sleep_ms(delay_ms(attempt, chance, limit_ms=500.0))

@@ -16,7 +16,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 
@@ -55,7 +55,7 @@ class Partitions:
         """Whether a topic can have so many. Raises: Refused: INVALID; EXISTS: a name is taken."""
         if not 1 <= count <= MOST_PARTITIONS:
             text = f"{count} partitions: give 1 to {MOST_PARTITIONS}"
-            raise Refused(Refusal(kind=Class.INVALID, message=text))
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         check_name(partition_name(topic, count - 1), "channel")
         wanted = {partition_name(topic, index) for index in range(1, count)}
         for record in await self._named(topic) if wanted else ():
@@ -77,7 +77,7 @@ class Partitions:
             await result_of(self._making[key])
         except Stopped:
             text = f"another coordinator makes the partitions of {topic.name!r} now: ask again"
-            raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
     def _done(self, key: tuple[int, int], task: asyncio.Task[None]) -> None:
         del self._making[key]
@@ -134,4 +134,4 @@ def _taken(name: str, topic: str) -> Refused:
     text = (
         f"channel {name!r} is there, and no partition of {topic!r}: delete it, or take another name"
     )
-    return Refused(Refusal(kind=Class.EXISTS, message=text))
+    return Refused(Refusal(kind=ErrorCode.EXISTS, message=text))

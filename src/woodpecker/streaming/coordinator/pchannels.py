@@ -10,9 +10,9 @@ from functools import partial
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Counters, PchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import Stored
 
 MOST_PCHANNELS = 4096
@@ -24,7 +24,9 @@ _log = logging.getLogger("woodpecker.streaming")
 class Pchannels:
     """See the module. One event loop. ``adopt``: a pchannel was read or made."""
 
-    def __init__(self, means: Means, adopt: Callable[[Stored[PchannelRecord]], None]) -> None:
+    def __init__(
+        self, means: CoordinatorContext, adopt: Callable[[Stored[PchannelRecord]], None]
+    ) -> None:
         self._records = means.records
         self._runtime = means.runtime
         self._make_log = means.make_log
@@ -60,7 +62,7 @@ class Pchannels:
             target = counters.pchannels + count if target is None else target
             if count < 1 or target > MOST_PCHANNELS:
                 text = f"{target} pchannels: 1 to {MOST_PCHANNELS} are allowed, and none is ever removed"
-                raise Refused(Refusal(kind=Class.INVALID, message=text))
+                raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
             return replace(counters, pchannels=max(counters.pchannels, target))
 
         stored = await self._records.change(COUNTERS, more)

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 PLACE_AGAIN_MS = 100.0
 
@@ -60,7 +60,7 @@ class Placing:
                 return self._place(wanted)
             except Refused as error:
                 is_young = self._runtime.monotonic_ms() - self._began_ms < PATIENCE_MS
-                if error.refusal.kind is not Class.LATER or not is_young:
+                if error.refusal.kind is not ErrorCode.LATER or not is_young:
                     raise
             await self._runtime.sleep_ms(PLACE_AGAIN_MS)
 
@@ -69,18 +69,18 @@ class Placing:
         shared = sorted(name for name, record in records.items() if not record.is_own)
         names = [wanted] if wanted else shared
         if wanted and wanted not in records:
-            raise _refused(Class.INVALID, f"there is no pchannel {wanted!r}")
+            raise _refused(ErrorCode.INVALID, f"there is no pchannel {wanted!r}")
         if not names:
-            raise _refused(Class.LATER, "there is no pchannel yet: ask again", after_ms=500)
+            raise _refused(ErrorCode.LATER, "there is no pchannel yet: ask again", after_ms=500)
         name = min(names, key=lambda name: (self.counts[name], name))
         if self.counts[name] >= self._limit:
             raise _refused(
-                Class.INVALID,
+                ErrorCode.INVALID,
                 f"pchannel {name} has {self._limit} channels, which is all it may have: add pchannels",
             )
         if records[name].owner is None:
             text = f"pchannel {name}: {NOBODY}; nothing was done"
-            raise _refused(Class.LATER, text, after_ms=500)
+            raise _refused(ErrorCode.LATER, text, after_ms=500)
         return name
 
     async def spread(self, topic: VchannelRecord, count: int) -> Sequence[str]:
@@ -106,7 +106,7 @@ class Placing:
         while any(self._pchannels()[name].owner is None for name in names):
             if self._runtime.monotonic_ms() >= until_ms:
                 self._taken.difference_update(names)
-                raise _refused(Class.LATER, "nobody serves the new logs yet: ask again")
+                raise _refused(ErrorCode.LATER, "nobody serves the new logs yet: ask again")
             await self._runtime.sleep_ms(PLACE_AGAIN_MS)
         return names
 
@@ -126,5 +126,5 @@ class Placing:
         return max(0, told + 1 - pchannels[pchannel].term)
 
 
-def _refused(kind: Class, message: str, *, after_ms: int = 0) -> Refused:
+def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:
     return Refused(Refusal(kind=kind, message=message, after_ms=after_ms))

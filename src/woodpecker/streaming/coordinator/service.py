@@ -25,19 +25,19 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
-from woodpecker.streaming.coordinator.context import MakeLog, Means, Refuses, never
-from woodpecker.streaming.coordinator.term import Office
+from woodpecker.streaming.coordinator.context import CoordinatorContext, MakeLog, Refuses, never
+from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core import election
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.streaming.core.records import CoordinatorRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import DiscoverDown, DiscoverUp
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.heartbeat_session import Hold
+from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.ports import Dialer, Stream
-from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 
@@ -84,16 +84,16 @@ class Coordinator:
         self._seen: Seen[CoordinatorRecord] = Seen(record=None, version=None)
         self._sighting: Sighting | None = None
         self._is_too_old = False
-        self._ears = Ears(self._records, dialer, address)
+        self._ears = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
         self._asked_ms = self._early_ms = -math.inf
-        self._office: Office | None = None
+        self._office: CoordinatorTerm | None = None
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def office(self) -> Office | None:
+    def office(self) -> CoordinatorTerm | None:
         """What it does as leader; None: it is a stand-by."""
         return self._office
 
@@ -126,18 +126,18 @@ class Coordinator:
         office = self._leading()
         if not office.may_decide() and not isinstance(request, READS):
             raise _refused(
-                Class.UNAVAILABLE,
+                ErrorCode.UNAVAILABLE,
                 "the metadata store does not answer the coordinator: nothing was changed, ask again",
             )
         handler = office.handlers.get(type(request))
         if handler is None:
-            raise _refused(Class.INVALID, f"{type(request).__name__} is not served here")
+            raise _refused(ErrorCode.INVALID, f"{type(request).__name__} is not served here")
         try:
             return cast("Reply", await handler(request))
         except WoodpeckerError as error:
             raise _refused(_class_of(error), str(error)) from error
 
-    def _leading(self) -> Office:
+    def _leading(self) -> CoordinatorTerm:
         if self._office is None:
             record = self._seen.record
             is_other = record is not None and record.holder not in (election.NOBODY, self._token)
@@ -147,7 +147,7 @@ class Coordinator:
             where = f"the leader is at {address}" if address else "there is none yet"
             raise Refused(
                 Refusal(
-                    kind=Class.NOT_LEADER,
+                    kind=ErrorCode.NOT_LEADER,
                     message=f"the coordinator at {self._address} does not lead: {where}",
                     address=address,
                 )
@@ -273,7 +273,7 @@ class Coordinator:
                 _log.warning("coordinator %d at %s steps down: %s", epoch, self._address, reason)
             deposed.set()
 
-        hold = Hold(
+        hold = HeartbeatSession(
             self._records,
             self._runtime,
             COORDINATOR,
@@ -293,7 +293,7 @@ class Coordinator:
             ),
             version=None,
         )
-        means = Means(
+        means = CoordinatorContext(
             records=self._records,
             runtime=self._runtime,
             dialer=self._dialer,
@@ -312,7 +312,7 @@ class Coordinator:
             ears=self._ears,
             refuses=self._refuses,
         )
-        office = Office(means)
+        office = CoordinatorTerm(means)
         _log.info("coordinator %d at %s leads", epoch, self._address)
         self._office = office
         office.start()
@@ -347,18 +347,18 @@ class _Overtaken(Exception):
     """Somebody else has written the record since it was seen."""
 
 
-def _class_of(error: WoodpeckerError) -> Class:
+def _class_of(error: WoodpeckerError) -> ErrorCode:
     match error:
         case Unavailable():
-            return Class.UNAVAILABLE
+            return ErrorCode.UNAVAILABLE
         case InvalidRequest():
-            return Class.INVALID
+            return ErrorCode.INVALID
         case Corrupt():
-            return Class.CORRUPT
+            return ErrorCode.CORRUPT
         case OutcomeUnknown() | Conflict():
-            return Class.UNKNOWN
-    return Class.UNKNOWN
+            return ErrorCode.UNKNOWN
+    return ErrorCode.UNKNOWN
 
 
-def _refused(kind: Class, message: str) -> Refused:
+def _refused(kind: ErrorCode, message: str) -> Refused:
     return Refused(Refusal(kind=kind, message=message))

@@ -19,15 +19,15 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
-from woodpecker.streaming.coordinator.broadcasting import BroadcastDesk
-from woodpecker.streaming.coordinator.channels import ChannelDesk
-from woodpecker.streaming.coordinator.context import Means
+from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
+from woodpecker.streaming.coordinator.channels import ChannelManager
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
-from woodpecker.streaming.core.fleet import Standing
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Policy
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
@@ -41,10 +41,10 @@ Handler = Callable[[Any], Awaitable[Any]]
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class Office:
+class CoordinatorTerm:
     """See the module. One event loop; to be stopped once ``means.on_deposed`` was told."""
 
-    def __init__(self, means: Means) -> None:
+    def __init__(self, means: CoordinatorContext) -> None:
         self._means = means
         self._runtime = means.runtime
         self.epoch = means.epoch
@@ -56,8 +56,8 @@ class Office:
         self.pchannels = Pchannels(means, self.assigner.adopt)
         owners = Owners(means, self.assigner.record)
         add_own = partial(self.pchannels.add, is_own=True)
-        self.channels = ChannelDesk(means, owners, self.assigner.records, add_own)
-        self.broadcasts = BroadcastDesk(means, owners)
+        self.channels = ChannelManager(means, owners, self.assigner.records, add_own)
+        self.broadcasts = BroadcastManager(means, owners)
         operations = Operations(means, self.membership, self.assigner, self.balancer)
         self.handlers: Mapping[type[Request[Any]], Handler] = {
             requests.Locate: self.channels.locate,
@@ -124,7 +124,7 @@ class Office:
         gauge(Gauge.STREAM_FOLLOWERS, self.publisher.streams)
         counts = (
             (Gauge.STREAM_ASSIGNMENTS, "state", Assignment, self.assigner.states()),
-            (Gauge.STREAM_NODES, "standing", Standing, self.membership.standings()),
+            (Gauge.STREAM_NODES, "standing", NodeHealth, self.membership.standings()),
             (Gauge.STREAM_BROADCASTS, "state", BROADCAST_STATES, self.broadcasts.states()),
         )
         for name, label, values, count in counts:

@@ -20,9 +20,9 @@ from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import NO_TXN, Body, Data, Facts, StreamColumn
+from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables import Result, Session, Txn
 from woodpecker.streaming.settings import StreamSettings
 
@@ -30,7 +30,9 @@ MIN_KEEP_ALIVE_MS, MAX_KEEP_ALIVE_MS = 1_000, 60_000
 ENTRY_BYTES = 64  # what an entry costs the writer's queue beside its bytes
 TABLE_FULL_MS = 1_000
 PRESSED_MS = 100
-TRUE_FOR_EVER = frozenset({Class.STALE_PRODUCER, Class.ABORTED, Class.MOVED, Class.LATER})
+TRUE_FOR_EVER = frozenset(
+    {ErrorCode.STALE_PRODUCER, ErrorCode.ABORTED, ErrorCode.MOVED, ErrorCode.LATER}
+)
 
 
 class Asked(Struct, frozen=True, kw_only=True):
@@ -134,12 +136,12 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
     who = f"producer {asked.producer!r}"
     if asked.epoch > session.epoch:
         return Refusal(
-            kind=Class.MOVED,
+            kind=ErrorCode.MOVED,
             message=f"{who}: epoch {asked.epoch} was granted by a newer owner; find it",
         )
     if asked.epoch < session.epoch:
         return Refusal(
-            kind=Class.STALE_PRODUCER,
+            kind=ErrorCode.STALE_PRODUCER,
             message=f"{who}: epoch {asked.epoch} was replaced by {session.epoch}; open a new producer",
         )
     expected = session.last_sequence + 1
@@ -151,7 +153,7 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
         if result.sequence == asked.sequence:
             return Repeat(result=result)
     return Refusal(
-        kind=Class.EXPIRED,
+        kind=ErrorCode.EXPIRED,
         message=f"{who}: sequence {asked.sequence} is older than the results kept; "
         "it was written, where is not known any more",
     )
@@ -165,19 +167,19 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
     who = f"producer {asked.producer!r}"
     if asked.epoch > 0 or asked.grant_tick <= fold.forgotten_tick:
         return Refusal(
-            kind=Class.EXPIRED,
+            kind=ErrorCode.EXPIRED,
             message=f"{who} was idle for so long that it was forgotten; whether sequence {asked.sequence} "
             "was written is not known; open a new producer",
         )
     if asked.grant_tick > tick:
         return Refusal(
-            kind=Class.INVALID, message=f"{who}: its grant was not made here; attach anew"
+            kind=ErrorCode.INVALID, message=f"{who}: its grant was not made here; attach anew"
         )
     if asked.sequence > 0:
         return _gap(asked, 0)
     if not fold.has_room_for_session(tick):
         return Refusal(
-            kind=Class.LATER,
+            kind=ErrorCode.LATER,
             message=f"{who}: {len(fold.sessions)} producers write here, and no more are taken now; try "
             "again later",
             after_ms=TABLE_FULL_MS,
@@ -187,7 +189,7 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
 
 def _gap(asked: Asked, expected: int) -> Refusal:
     return Refusal(
-        kind=Class.GAP,
+        kind=ErrorCode.GAP,
         message=f"producer {asked.producer!r}: sequence {asked.sequence} came before {expected}; "
         f"send again from {expected}",
         expected=expected,
@@ -197,7 +199,7 @@ def _gap(asked: Asked, expected: int) -> Refusal:
 def gone(vcid: int) -> Refusal:
     """The refusal of what names a channel that is not there (any more)."""
     return Refusal(
-        kind=Class.GONE,
+        kind=ErrorCode.GONE,
         message=f"channel {vcid} was deleted, and its name with it; create_channel() makes a new one",
     )
 
@@ -236,7 +238,7 @@ def _malformed(asked: Asked, settings: StreamSettings) -> Refusal | None:
 
 
 def _invalid(message: str) -> Refusal:
-    return Refusal(kind=Class.INVALID, message=message)
+    return Refusal(kind=ErrorCode.INVALID, message=message)
 
 
 def _transaction(fold: Fold, asked: Asked, settings: StreamSettings) -> Txn | Refusal | None:
@@ -290,7 +292,7 @@ def _may_begin(
         )
     if len(fold.open) >= settings.transactions_open:
         return Refusal(
-            kind=Class.LATER,
+            kind=ErrorCode.LATER,
             message=f"{len(fold.open)} transactions are open here; try again later",
             after_ms=TABLE_FULL_MS,
         )
@@ -309,7 +311,7 @@ def _not_open(session: Session | None, asked: Asked) -> Refusal:
                     f"transaction {number} is committed already, at {verdict.position.seq}"
                 )
             return Refusal(
-                kind=Class.ABORTED,
+                kind=ErrorCode.ABORTED,
                 message=f"transaction {number} was aborted: {verdict.reason}; run it again whole",
                 reason=verdict.reason,
             )
@@ -327,7 +329,7 @@ def _pressed(asked: Asked, pressure: Pressure) -> Refusal | None:
     ):
         return None
     return Refusal(
-        kind=Class.LATER,
+        kind=ErrorCode.LATER,
         message="this channel's log takes no messages now; try again later",
         after_ms=PRESSED_MS,
     )
@@ -356,7 +358,7 @@ def _admit(asked: Asked, txn: Txn | None, settings: StreamSettings) -> Admit:
 # ---------------------------------------------------------------------------- making facts
 
 
-def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> Facts:
+def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
     """The facts of an admitted batch, at the fold's next seq."""
     data = admit.data
     if data.begin:
@@ -369,7 +371,7 @@ def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> Facts:
 
 def facts_of(
     fold: Fold, body: Body, *, tick: int, limit: int, term: int = 0, vcid: int = 0, count: int = 1
-) -> Facts:
+) -> BatchMeta:
     """The facts of a batch at the fold's next seq. ``term`` 0: the fold's."""
     column = StreamColumn(
         term=term or fold.term,
@@ -379,4 +381,4 @@ def facts_of(
         vcid=vcid,
         offset=fold.first_offset(body, vcid, count),
     )
-    return Facts(seq=fold.next_seq, count=count, tick=tick, column=column)
+    return BatchMeta(seq=fold.next_seq, count=count, tick=tick, column=column)

@@ -20,11 +20,11 @@ from msgspec import Struct
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
+    BatchMeta,
     Broadcast,
     Cut,
     Data,
     Delete,
-    Facts,
     Grant,
     Records,
     Trim,
@@ -37,7 +37,7 @@ Content = TypeVar("Content")
 class Piece(Struct, Generic[Content], frozen=True, kw_only=True):
     """Messages of one log batch. ``content`` None: not held; read the batch at ``facts.seq`` again."""
 
-    facts: Facts
+    facts: BatchMeta
     content: Content | None
 
 
@@ -106,7 +106,7 @@ class Assembly(Generic[Content]):
         self._assembly_bytes = assembly_bytes
         self._open: dict[int, _Open[Content]] = {}
 
-    def feed(self, facts: Facts, content: Content | None) -> Delivery[Content] | None:
+    def feed(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         """Take the next batch; what it makes deliverable.
 
         ``content`` None: only facts were read; the piece is delivered so.
@@ -145,7 +145,7 @@ class Assembly(Generic[Content]):
         """Batches below ``seq`` that were not fed are of other channels, and no Grants."""
         self.next_seq = max(self.next_seq, seq)
 
-    def _plain(self, facts: Facts, content: Content | None) -> Delivery[Content] | None:
+    def _plain(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         start = self._start
         return self._delivered(
             Delivery(
@@ -159,7 +159,7 @@ class Assembly(Generic[Content]):
             )
         )
 
-    def _records(self, facts: Facts, content: Content | None) -> Delivery[Content] | None:
+    def _records(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         seq, start = facts.seq, self._start
         return self._delivered(
             Delivery(
@@ -175,7 +175,7 @@ class Assembly(Generic[Content]):
         )
 
     def _transact(
-        self, facts: Facts, data: Data, content: Content | None
+        self, facts: BatchMeta, data: Data, content: Content | None
     ) -> Delivery[Content] | None:
         if data.begin:
             self._open[data.txn] = _Open(producer=data.producer)
@@ -193,7 +193,7 @@ class Assembly(Generic[Content]):
         return None
 
     def _hold(
-        self, txn: _Open[Content], facts: Facts, size_bytes: int, content: Content | None
+        self, txn: _Open[Content], facts: BatchMeta, size_bytes: int, content: Content | None
     ) -> None:
         if content is not None and self.held_bytes + size_bytes <= self._assembly_bytes:
             txn.held_bytes += size_bytes
@@ -203,7 +203,9 @@ class Assembly(Generic[Content]):
         txn.pieces.append(Piece(facts=facts, content=content))
         txn.messages += facts.messages
 
-    def _commit(self, facts: Facts, data: Data, txn: _Open[Content]) -> Delivery[Content] | None:
+    def _commit(
+        self, facts: BatchMeta, data: Data, txn: _Open[Content]
+    ) -> Delivery[Content] | None:
         self._drop(data.txn)
         if txn.messages != data.entries:
             raise Corrupt(

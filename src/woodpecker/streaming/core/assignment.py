@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
-from woodpecker.streaming.core.fleet import Standing
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import MapEntry, PchannelStatus
 
@@ -55,13 +55,13 @@ class NodeLife:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sight:
+class OwnerObservation:
     """What is known of one owner, present or former, concerning this pchannel.
 
     ``status``: the newest word of that life about it; None: it has none, or was never heard.
     """
 
-    standing: Standing
+    standing: NodeHealth
     is_heard: bool
     status: PchannelStatus | None = None
 
@@ -80,8 +80,8 @@ class View:
 
     now_ms: float
     epoch: int
-    owner: Sight | None
-    formers: tuple[Sight, ...]
+    owner: OwnerObservation | None
+    formers: tuple[OwnerObservation, ...]
     choose: Callable[[Collection[str]], NodeLife | None]
     others: tuple[Owner, ...] = ()
     leave: bool = False
@@ -165,14 +165,14 @@ def step(record: PchannelRecord, memory: Memory, view: View, timing: Timing) -> 
     return _opening(record, memory, view, timing)
 
 
-def _if_lost(record: PchannelRecord, owner: Sight, view: View) -> Act | None:
+def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act | None:
     """What follows when the owner does not live, or nobody knows; None: it lives."""
     assert record.owner is not None
-    if owner.standing is Standing.GONE:
+    if owner.standing is NodeHealth.GONE:
         return _assign_anew(record, view, avoid=(), whom=A_FIT_NODE)
     if view.is_reported and not owner.is_heard:
         return _assign_anew(record, view, avoid=(record.owner.node,), whom="another node")
-    if owner.standing is Standing.UNSURE:
+    if owner.standing is NodeHealth.UNSURE:
         return Wait(whom=f"word of node {record.owner.node}")
     if owner.status is not None and owner.status.term > record.term:
         return Reread()
@@ -272,7 +272,7 @@ def _failed(memory: Memory, view: View, reason: str) -> Memory:
     )
 
 
-def _stands_still(memory: Memory, owner: Sight, view: View, timing: Timing) -> bool:
+def _stands_still(memory: Memory, owner: OwnerObservation, view: View, timing: Timing) -> bool:
     """Whether an opening has not moved for too long; one that cannot be heard has less patience."""
     if memory.served_ms is not None or (memory.asked_ms is None and memory.progress is None):
         return False
@@ -290,7 +290,7 @@ def _assign_anew(
     target = view.choose(avoid)
     if target is not None:
         return Write(record=assigned_to(record, target, view))
-    is_gone = view.owner is not None and view.owner.standing is Standing.GONE
+    is_gone = view.owner is not None and view.owner.standing is NodeHealth.GONE
     if record.owner is not None and is_gone:
         unassigned = replace(
             record,
@@ -387,15 +387,15 @@ def _formers_first(
 # --- former owners ---
 
 
-def _holds(owner: Owner, sight: Sight) -> bool:
+def _holds(owner: Owner, sight: OwnerObservation) -> bool:
     """Whether a former owner says that it still has the pchannel."""
     status = sight.status
-    if sight.standing is Standing.GONE or not sight.is_heard or status is None:
+    if sight.standing is NodeHealth.GONE or not sight.is_heard or status is None:
         return False
     return status.term <= owner.term and status.state in HOLDING
 
 
-def _serves(owner: Owner, sight: Sight) -> bool:
+def _serves(owner: Owner, sight: OwnerObservation) -> bool:
     status = sight.status
     return _holds(owner, sight) and status is not None and status.state == SERVING
 
@@ -427,6 +427,7 @@ def _former(record: PchannelRecord, view: View, *, owner_too: bool = True) -> tu
     kept = [
         owner
         for owner, sight in pairs
-        if sight.standing is not Standing.GONE and not (sight.is_heard and not _holds(owner, sight))
+        if sight.standing is not NodeHealth.GONE
+        and not (sight.is_heard and not _holds(owner, sight))
     ]
     return tuple(kept[:FORMER_COUNT])

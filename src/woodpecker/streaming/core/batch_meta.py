@@ -201,7 +201,7 @@ class StreamColumn(Struct, frozen=True, kw_only=True):
     offset: int = NO_OFFSET
 
 
-class Facts(Struct, frozen=True, kw_only=True):
+class BatchMeta(Struct, frozen=True, kw_only=True):
     """A log batch without its payloads."""
 
     seq: int  # of its first entry

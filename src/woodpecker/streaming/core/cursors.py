@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from operator import itemgetter
 
 from woodpecker.streaming.core.acks import Range
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 
@@ -52,7 +52,7 @@ def attached(
         return CursorRecord(done=start, generation=1, holder=holder, nonce=nonce, where=where)
     if where not in (ANYTHING, record.where):
         return Refusal(
-            kind=Class.INVALID,
+            kind=ErrorCode.INVALID,
             message=f"this cursor has another filter, {record.where}: give the same one, none, or another name",
         )
     if record.nonce == nonce:
@@ -75,7 +75,7 @@ def committed(
     """
     if generation != record.generation:
         return Refusal(
-            kind=Class.FENCED,
+            kind=ErrorCode.FENCED,
             message=f"generation {generation} of this cursor was replaced by {record.generation}, "
             f"held by {record.holder!r}; subscribe again",
         )

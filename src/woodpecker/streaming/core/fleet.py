@@ -27,7 +27,7 @@ LOOKS_PER_TTL = 3
 CLOCK_LIMIT_US = 5 * 60_000_000
 
 
-class Standing(StrEnum):
+class NodeHealth(StrEnum):
     """Of one life of a node."""
 
     LIVE = "live"
@@ -78,26 +78,26 @@ class Fleet:
     mass_ms: float | None = None
     is_read: bool = False
 
-    def standing(self, node: str, incarnation: str, now_ms: float, ttl_ms: float) -> Standing:
+    def standing(self, node: str, incarnation: str, now_ms: float, ttl_ms: float) -> NodeHealth:
         """Of one life of a node."""
         if not self.is_read:
-            return Standing.UNSURE
+            return NodeHealth.UNSURE
         seen = self.nodes.get(node)
         if seen is None or seen.record.incarnation != incarnation or not seen.record.is_up:
-            return Standing.GONE
+            return NodeHealth.GONE
         if seen.deserted:
-            return Standing.GONE
+            return NodeHealth.GONE
         if seen.is_heard(now_ms) or seen.lapsed_ms is None:
-            return Standing.LIVE
+            return NodeHealth.LIVE
         if seen.buried:
-            return Standing.GONE
+            return NodeHealth.GONE
         if seen.heard_ms is not None and now_ms - seen.heard_ms < LONG_UNHEARD_MS:
-            return Standing.UNSURE
+            return NodeHealth.UNSURE
         ask_from_ms = seen.lapsed_ms
         if self.mass_ms is not None:
             ask_from_ms = max(ask_from_ms, self.mass_ms + seen.ttl_ms(ttl_ms))
         is_asked = seen.unreached_ms is not None and seen.unreached_ms >= ask_from_ms
-        return Standing.GONE if is_asked else Standing.UNSURE
+        return NodeHealth.GONE if is_asked else NodeHealth.UNSURE
 
     def is_fit(self, node: str, now_ms: float, level: int) -> bool:
         """Whether the node may be given something new; ``level``: of the features in force."""
@@ -248,6 +248,6 @@ def _judged(fleet: Fleet, now_ms: float, ttl_ms: float) -> Fleet:
         for node in silent
         if node.lapsed_ms is not None
         and fleet.standing(node.record.node, node.record.incarnation, now_ms, ttl_ms)
-        is Standing.GONE
+        is NodeHealth.GONE
     }
     return replace(fleet, nodes={**fleet.nodes, **buried}) if buried else fleet

@@ -21,6 +21,7 @@ from woodpecker.streaming.core import offsets, tables
 from woodpecker.streaming.core.batch_meta import (
     NO_OFFSET,
     AbortTxn,
+    BatchMeta,
     Body,
     Broadcast,
     Close,
@@ -29,7 +30,6 @@ from woodpecker.streaming.core.batch_meta import (
     Cut,
     Data,
     Delete,
-    Facts,
     Forget,
     Grant,
     Keep,
@@ -134,7 +134,7 @@ class Fold:
 
     # ------------------------------------------------------------------------------- applying
 
-    def apply(self, facts: Facts) -> None:
+    def apply(self, facts: BatchMeta) -> None:
         """Take the next batch in.
 
         Raises: Corrupt: it cannot follow: another seq, a tick, term or limit that falls, a batch of a foreign or
@@ -170,7 +170,7 @@ class Fold:
             self._weigh(facts)
         self.next_seq, self.last_tick, self.limit = facts.end, facts.last_tick, column.limit
 
-    def _check(self, facts: Facts) -> None:
+    def _check(self, facts: BatchMeta) -> None:
         column, body = facts.column, facts.column.body
         if facts.seq != self.next_seq or facts.count < 1:
             raise self._corrupt(
@@ -196,7 +196,7 @@ class Fold:
             known = self.offsets.get(column.vcid)
             raise self._corrupt(facts, f"its first offset is {column.offset}, counted is {known}")
 
-    def _check_session(self, facts: Facts, data: Data) -> None:
+    def _check_session(self, facts: BatchMeta, data: Data) -> None:
         known = self.sessions.get(data.producer)
         epoch = data.epoch if known is None else known.epoch
         expected = 0 if known is None else known.last_sequence + 1
@@ -207,7 +207,7 @@ class Fold:
                 f"its session is at {expected} under {epoch}",
             )
 
-    def _corrupt(self, facts: Facts, what: str) -> Corrupt:
+    def _corrupt(self, facts: BatchMeta, what: str) -> Corrupt:
         return Corrupt(f"stream batch at seq {facts.seq}: {what}", where=f"seq {facts.seq}")
 
     # ----------------------------------------------------------------------------------- offsets
@@ -221,12 +221,12 @@ class Fold:
         known = self.offsets.get(vcid)
         return NO_OFFSET if known is None else known.next
 
-    def _begin_term(self, facts: Facts, term: Term) -> None:
+    def _begin_term(self, facts: BatchMeta, term: Term) -> None:
         self.term, self.incarnation, self.is_closed = facts.column.term, term.incarnation, False
         self.features, self.limits = max(self.features, term.features), term.limits
         self._begin_counting(facts)
 
-    def _begin_counting(self, facts: Facts) -> None:
+    def _begin_counting(self, facts: BatchMeta) -> None:
         """Channels from before go on at the number of seqs since their creation."""
         if self.counted_from >= 0 or self.features < COUNTING:
             return
@@ -242,7 +242,7 @@ class Fold:
             if channel.seq < self.counted_from
         }
 
-    def _apply_kafka(self, facts: Facts, body: Body) -> None:
+    def _apply_kafka(self, facts: BatchMeta, body: Body) -> None:
         match body:
             case Records():
                 self._records(facts, body)
@@ -253,7 +253,7 @@ class Fold:
             case Commit() | Rebalance() | Forget():
                 self._group(facts, body)
 
-    def _weigh(self, facts: Facts) -> None:
+    def _weigh(self, facts: BatchMeta) -> None:
         vcid = facts.column.vcid
         channel, marks = self.vchannels.get(vcid), self.kept.get(vcid, ())
         if channel is None:
@@ -273,7 +273,7 @@ class Fold:
         if known is not None:
             self.vchannels[vcid] = replace(known, retention_age_s=age_s)
 
-    def _records(self, facts: Facts, records: Records) -> None:
+    def _records(self, facts: BatchMeta, records: Records) -> None:
         if records.producer < 0:
             return
         key = facts.column.vcid, records.producer
@@ -301,7 +301,7 @@ class Fold:
                 return
             del self.kafka_sessions[key]
 
-    def _group(self, facts: Facts, record: Commit | Rebalance | Forget) -> None:
+    def _group(self, facts: BatchMeta, record: Commit | Rebalance | Forget) -> None:
         before = self.groups.get(record.group, Group())
         after: Group | None
         match record:
@@ -318,7 +318,7 @@ class Fold:
 
     # ------------------------------------------------------------------------ sessions and data
 
-    def _data(self, facts: Facts, data: Data) -> None:
+    def _data(self, facts: BatchMeta, data: Data) -> None:
         session = self.sessions.pop(data.producer, None)
         if session is None:
             self._make_room(facts.tick)
@@ -333,7 +333,7 @@ class Fold:
             session, results=(*session.results, result)[-tables.KEPT_RESULTS :]
         )
 
-    def _transact(self, facts: Facts, data: Data) -> int | None:
+    def _transact(self, facts: BatchMeta, data: Data) -> int | None:
         """The batch's part in its transaction; after a commit: messages of the whole."""
         if data.txn < 0:
             return None
@@ -357,7 +357,7 @@ class Fold:
             self._decide(data.txn, reason=BY_PRODUCER)
         return None
 
-    def _begin(self, facts: Facts, data: Data) -> None:
+    def _begin(self, facts: BatchMeta, data: Data) -> None:
         self.open[data.txn] = Txn(
             vcid=facts.column.vcid,
             producer=data.producer,
@@ -396,7 +396,7 @@ class Fold:
         for txn_id in doomed:
             self._decide(txn_id, reason=reason)
 
-    def _grant(self, facts: Facts, producer: str) -> None:
+    def _grant(self, facts: BatchMeta, producer: str) -> None:
         if producer not in self.sessions:
             self._make_room(facts.tick)
         self._abort_all(REPLACED, producer=producer)
@@ -431,7 +431,7 @@ class Fold:
 
     # ------------------------------------------------------------------- channels and broadcasts
 
-    def _create(self, facts: Facts, create: Create) -> None:
+    def _create(self, facts: BatchMeta, create: Create) -> None:
         vcid = facts.column.vcid
         if vcid not in self.vchannels and vcid not in self.deleted:
             self.vchannels[vcid] = Vchannel(
@@ -460,7 +460,7 @@ class Fold:
             if vcid in self.kept:
                 self.kept[vcid] = left(self.kept[vcid], before)
 
-    def _broadcast(self, facts: Facts, broadcast: Broadcast) -> None:
+    def _broadcast(self, facts: BatchMeta, broadcast: Broadcast) -> None:
         if broadcast.floor > self.broadcast_floor:
             self.broadcast_floor = broadcast.floor
             for key in [key for key in self.broadcasts if key[0] < broadcast.floor]:

@@ -19,7 +19,7 @@ from woodpecker.streaming.core.admission import (
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import follows
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 AHEAD_MS = (
     3_600_000  # create times further ahead of our clock would answer all later look-ups by time
@@ -80,14 +80,14 @@ def _session(
             and held_back[1] != records.sequence
         ):
             text = f"{who}: sequence {held_back[1]} was refused for the moment and comes first"
-            return Refusal(kind=Class.LATER, message=text, after_ms=TABLE_FULL_MS)
+            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
         if not fold.has_room_for_kafka(tick):
             text = f"{who}: {len(fold.kafka_sessions)} producers write here, no more are taken now"
-            return Refusal(kind=Class.LATER, message=text, after_ms=TABLE_FULL_MS)
+            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
         return None
     if records.epoch < session.epoch:
         text = f"{who}: epoch {records.epoch} was replaced by {session.epoch}"
-        return Refusal(kind=Class.STALE_PRODUCER, message=text)
+        return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
     if records.epoch == session.epoch:
         for written in session.results:
             if (written.sequence, written.count) == (records.sequence, records.count):
@@ -96,7 +96,7 @@ def _session(
         return None
     expected = session.results[-1].next_sequence if records.epoch == session.epoch else 0
     text = f"{who}: sequence {records.sequence} came where {expected} must follow"
-    return Refusal(kind=Class.GAP, message=text, expected=expected)
+    return Refusal(kind=ErrorCode.GAP, message=text, expected=expected)
 
 
 def _channel(fold: Fold, vcid: int) -> Refusal | None:
@@ -106,21 +106,21 @@ def _channel(fold: Fold, vcid: int) -> Refusal | None:
         text = (
             "this store is at feature level 1: `woodpecker cluster upgrade` lets Kafka's clients in"
         )
-        return Refusal(kind=Class.LATER, message=text, after_ms=TABLE_FULL_MS)
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
     return None
 
 
 def _malformed(records: Records, now_us: int, ahead_max_ms: int) -> Refusal | None:
     if records.size_bytes > BATCH_MAX_BYTES:
         text = f"a batch of {records.size_bytes} bytes; allowed are {BATCH_MAX_BYTES}"
-        return Refusal(kind=Class.INVALID, message=text, reason=TOO_LARGE)
+        return Refusal(kind=ErrorCode.INVALID, message=text, reason=TOO_LARGE)
     ahead_ms = records.newest_ms - now_us // 1000
     if ahead_ms > ahead_max_ms:
         text = (
             f"a record's time is {ahead_ms} ms ahead of this node's clock, and the topic's "
             f"message.timestamp.after.max.ms is {ahead_max_ms}"
         )
-        return Refusal(kind=Class.INVALID, message=text, reason=BAD_TIME)
+        return Refusal(kind=ErrorCode.INVALID, message=text, reason=BAD_TIME)
     return None
 
 
@@ -130,4 +130,4 @@ def _pressed(records: Records, pressure: Pressure) -> Refusal | None:
     if records.size_bytes <= pressure.room_bytes and not pressure.is_rejecting:
         return None
     text = "this channel's log takes nothing now; come again"
-    return Refusal(kind=Class.LATER, message=text, after_ms=PRESSED_MS)
+    return Refusal(kind=ErrorCode.LATER, message=text, after_ms=PRESSED_MS)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Protocol
 
-from woodpecker.streaming.core.batch_meta import Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 
 APART_BYTES = 1 << 20  # of log between two marks of a channel
@@ -164,7 +164,7 @@ class Marking:
         self._courses: dict[int, _Course] = {}
         self._cut = begin
 
-    def add(self, facts: Facts, size_bytes: int) -> None:
+    def add(self, facts: BatchMeta, size_bytes: int) -> None:
         """The next batch of the log."""
         self.size_bytes += size_bytes
         column = facts.column

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import Body, Broadcast, Data, Facts, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
 
 COUNTING = 2  # feature level from which on offsets are counted
 KEPT_BATCHES = (
@@ -73,19 +73,19 @@ def delivered(body: Body, entries: int) -> int:
     return 0
 
 
-def counted(before: Offsets, facts: Facts, count: int) -> Offsets:
+def counted(before: Offsets, facts: BatchMeta, count: int) -> Offsets:
     """After a batch that delivered so many."""
     newest_ms = max(before.newest_ms, newest_of(facts))
     return Offsets(next=before.next + count, newest_ms=newest_ms, start=before.start)
 
 
-def newest_of(facts: Facts) -> int:
+def newest_of(facts: BatchMeta) -> int:
     """The newest create time in a batch, milliseconds since 1970; our own messages have their tick."""
     body = facts.column.body
     return body.newest_ms if isinstance(body, Records) else facts.last_tick // 1000
 
 
-def went_on(session: KafkaSession | None, facts: Facts, records: Records) -> KafkaSession:
+def went_on(session: KafkaSession | None, facts: BatchMeta, records: Records) -> KafkaSession:
     """The session after its next batch."""
     written = Written(sequence=records.sequence, count=records.count, offset=facts.column.offset)
     if session is None or session.epoch != records.epoch:

@@ -24,7 +24,7 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables import Place, Verdict, order_of
 from woodpecker.streaming.settings import StreamSettings
 
@@ -49,17 +49,19 @@ def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
         if epoch == 0:
             return AttachedAs(producer=producer, epoch=0, next_sequence=0, rests_on=fold.next_seq)
         return _refuse(
-            fold, Class.EXPIRED, f"producer {producer!r} was forgotten; open a new producer"
+            fold, ErrorCode.EXPIRED, f"producer {producer!r} was forgotten; open a new producer"
         )
     if epoch < session.epoch:
         return _refuse(
             fold,
-            Class.STALE_PRODUCER,
+            ErrorCode.STALE_PRODUCER,
             f"producer {producer!r}: epoch {epoch} was replaced by {session.epoch}; open a new producer",
         )
     if epoch > session.epoch:
         return _refuse(
-            fold, Class.MOVED, f"producer {producer!r}: epoch {epoch} was granted by a newer owner"
+            fold,
+            ErrorCode.MOVED,
+            f"producer {producer!r}: epoch {epoch} was granted by a newer owner",
         )
     return granted(fold, producer)
 
@@ -69,7 +71,7 @@ def grant(fold: Fold, producer: str, *, tick: int) -> Grant | Refuse:
     if producer in fold.sessions or fold.has_room_for_session(tick):
         return Grant(producer=producer)
     refusal = Refusal(
-        kind=Class.LATER,
+        kind=ErrorCode.LATER,
         message=f"producer {producer!r}: {len(fold.sessions)} producers write here; try again later",
         after_ms=1_000,
     )
@@ -87,7 +89,7 @@ def granted(fold: Fold, producer: str) -> AttachedAs:
     )
 
 
-def _refuse(fold: Fold, kind: Class, message: str) -> Refuse:
+def _refuse(fold: Fold, kind: ErrorCode, message: str) -> Refuse:
     return Refuse(refusal=Refusal(kind=kind, message=message), rests_on=fold.next_seq)
 
 
@@ -121,7 +123,7 @@ def judge_create(
         return _written(fold, Place(seq=known.seq, tick=known.tick, low=known.seq))
     if len(fold.vchannels) >= settings.vchannels_per_pchannel:
         return _refuse(
-            fold, Class.LATER, f"{len(fold.vchannels)} channels are in this log: it is full"
+            fold, ErrorCode.LATER, f"{len(fold.vchannels)} channels are in this log: it is full"
         )
     return Write(body=create, vcid=vcid)
 
@@ -142,7 +144,7 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
         return _written(fold, Place(seq=-1))
     if before > fold.next_seq:
         return _refuse(
-            fold, Class.INVALID, f"trim before {before}, the log ends at {fold.next_seq}"
+            fold, ErrorCode.INVALID, f"trim before {before}, the log ends at {fold.next_seq}"
         )
     return Write(body=Trim(before=before), vcid=vcid)
 
@@ -168,7 +170,7 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
     if broadcast.id < max(fold.broadcast_floor, broadcast.floor):
         return _refuse(
             fold,
-            Class.INVALID,
+            ErrorCode.INVALID,
             f"broadcast {broadcast.id} is below the floor {fold.broadcast_floor}: it is finished",
         )
     if vcid not in fold.vchannels:

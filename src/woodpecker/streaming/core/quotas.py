@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 
 from woodpecker.streaming.core.access import Quota, Rules, quotas_of
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
 SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
@@ -88,7 +88,7 @@ def rate_problem(
     if not wait_ms:
         return None
     text = f"the quota of {names!r} is {quota.bytes_s} bytes a second"
-    return Refusal(kind=Class.LATER, message=text, after_ms=wait_ms)
+    return Refusal(kind=ErrorCode.LATER, message=text, after_ms=wait_ms)
 
 
 def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) -> Refusal | None:
@@ -100,8 +100,8 @@ def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) 
         return None
     text = f"the quota of {names!r} is {quota.bytes_kept} bytes kept: trim or delete channels, or keep less long"
     if full_for_ms < SETTLED_MS:
-        return Refusal(kind=Class.LATER, message=text, after_ms=1_000)
-    return Refusal(kind=Class.INVALID, message=text, reason=QUOTA)
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000)
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=QUOTA)
 
 
 def consumers_problem(
@@ -133,7 +133,7 @@ def fitting(rules: Rules, names: str, counts: Mapping[str, int]) -> int:
 
 def _over(names: str, text: str) -> Refusal:
     return Refusal(
-        kind=Class.INVALID,
+        kind=ErrorCode.INVALID,
         message=f"the quota of {names!r} is {text}: end some first",
         reason=QUOTA,
     )

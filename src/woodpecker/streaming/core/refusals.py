@@ -8,7 +8,7 @@ from enum import StrEnum
 NOBODY = "nobody"  # ``Refusal.reason``: no connection came about
 
 
-class Class(StrEnum):
+class ErrorCode(StrEnum):
     """Named by what the caller does next."""
 
     MOVED = "moved"  # wrong node, incarnation or term; newer map, then the same again
@@ -35,7 +35,7 @@ class Class(StrEnum):
 class Refusal:
     """One refusal, with what its class needs; ``message`` says what happened, to what, what to do."""
 
-    kind: Class
+    kind: ErrorCode
     message: str
     term: int = 0  # MOVED: the newest term known
     address: str = ""  # MOVED: a hint; NOT_LEADER: where the coordinator is

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import Data, Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.values import Position
 
 KEPT_RESULTS = 16  # newest batches of a session whose results are kept for repeats
@@ -84,7 +84,7 @@ class Place:
     low: int = -1
 
 
-def result_of(facts: Facts, data: Data, total: int | None) -> Result:
+def result_of(facts: BatchMeta, data: Data, total: int | None) -> Result:
     """The answer to a batch; ``total``: messages of the transaction that it committed."""
     is_commit = total is not None
     return Result(

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta
 
 Content = TypeVar("Content")
 
@@ -30,7 +30,7 @@ class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
     end: int  # seq after all batches up to this slot
     content: Content | None  # None: an ephemeral that was dropped
     size_bytes: int
-    facts: Facts | None
+    facts: BatchMeta | None
     vcid: int
     tick: int
 
@@ -54,7 +54,7 @@ class TailBuffer(Generic[Content]):
         self._lost = 0  # batches were evicted below this number
         self._ephemerals: deque[int] = deque()  # numbers of those not dropped
 
-    def append(self, facts: Facts, content: Content, size_bytes: int) -> None:
+    def append(self, facts: BatchMeta, content: Content, size_bytes: int) -> None:
         """The next acknowledged batch."""
         assert facts.seq == self.next, f"batch {facts.seq} where {self.next} must follow"
         self.next = facts.end
@@ -129,7 +129,7 @@ class TailBuffer(Generic[Content]):
         return freed
 
     def _add(
-        self, content: Content, size_bytes: int, facts: Facts | None, vcid: int, tick: int
+        self, content: Content, size_bytes: int, facts: BatchMeta | None, vcid: int, tick: int
     ) -> int:
         number = self._base + len(self._slots)
         self.size_bytes += size_bytes

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 PREFIX = "kafka."
 ACTIVE_PREFIX = "kafka-active."
@@ -106,7 +106,7 @@ def changed(
                 "this channel has cleanup.policy=compact, so age deletes nothing; to let messages "
                 f"expire, also set the attribute {PREFIX}{POLICY}=compact,delete"
             )
-            raise Refused(Refusal(kind=Class.INVALID, message=text))
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if PREFIX + RETENTION not in named:
             after.pop(PREFIX + RETENTION, None)
     elif age_s is None and is_compact_only(attributes) and not is_compact:

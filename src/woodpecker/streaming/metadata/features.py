@@ -5,7 +5,7 @@ from __future__ import annotations
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES, NODES
 from woodpecker.streaming.core.features import LEVEL, first_level, too_old
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 
 
@@ -34,7 +34,7 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
     old = too_old(nodes, level)
     if old:
         text = f"nodes {', '.join(old)} do not know feature level {level}: upgrade them first"
-        raise Refused(Refusal(kind=Class.INVALID, message=text))
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
     def decide(found: Features | None) -> Features:
         found = found or Features()

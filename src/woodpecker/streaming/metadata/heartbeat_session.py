@@ -35,7 +35,7 @@ _log = logging.getLogger("woodpecker.streaming")
 R = TypeVar("R")
 
 
-class Hold(Generic[R]):
+class HeartbeatSession(Generic[R]):
     """See the module. One event loop.
 
     Args:

@@ -14,7 +14,7 @@ from woodpecker.errors import Conflict
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.metadata.heartbeat_session import Hold
+from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 
@@ -39,7 +39,7 @@ class NodeSession:
     ) -> None:
         self.node = node
         self.incarnation = runtime.token()
-        self._hold = Hold(
+        self._hold = HeartbeatSession(
             records,
             runtime,
             NODES.key(node),

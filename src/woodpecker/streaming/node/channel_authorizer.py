@@ -8,29 +8,29 @@ from typing import Any
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
-from woodpecker.streaming.auth.authorizer import CALLER, Guard
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only, own_name
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Request
 
 _OF_READERS = (requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
 _KNOWN_TOPICS = 100_000
 _NOT_LOOKED_UP = Refusal(
-    kind=Class.LATER,
+    kind=ErrorCode.LATER,
     message="the channel's record is needed to check a grant, and was not read yet",
 )
 
 
-class Visitor:
+class ChannelAuthorizer:
     """Who has opened a stream, or asks. Made in the task that serves him."""
 
-    def __init__(self, guard: Guard) -> None:
-        self.caller = CALLER.get()
+    def __init__(self, guard: Authorizer) -> None:
+        self.caller = PRINCIPAL.get()
         self.is_member = self.caller.who.is_member
         self._guard = guard
         self._rules: object = None
@@ -81,7 +81,7 @@ class Visitor:
         refusal = self._guard.refusal(right, name, self.caller, self._guard.topics.get(vcid, ""))
         if refusal is not None:
             self._guard.note(right, name, caller=self.caller, refused=refusal.message)
-        is_unseen = refusal is not None and refusal.kind is Class.NOT_FOUND
+        is_unseen = refusal is not None and refusal.kind is ErrorCode.NOT_FOUND
         return gone(vcid) if is_unseen else refusal
 
     def check(self, request: Request[Any], fold: Fold) -> Request[Any]:
@@ -92,7 +92,7 @@ class Visitor:
         match request:
             case requests.GetReadPoint(vcid=vcid):
                 refusal = self.problem(Right.READ, fold, vcid)
-                if refusal is not None and refusal.kind is Class.DENIED:
+                if refusal is not None and refusal.kind is ErrorCode.DENIED:
                     refusal = None  # writers may ask how far it is
             case requests.ListCursors(vcid=vcid):
                 refusal = (

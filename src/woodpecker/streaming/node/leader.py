@@ -21,13 +21,13 @@ from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.admission import Pressure
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
+    BatchMeta,
     Close,
     Data,
-    Facts,
     Limit,
     TableLimits,
     Term,
@@ -35,17 +35,17 @@ from woodpecker.streaming.core.batch_meta import (
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.rates import Mode, RateState
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.quotas import Quotas
-from woodpecker.streaming.node.read.log_batch import Ephemeral, Piece
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import TailBudget
-from woodpecker.streaming.node.read.tail_listeners import Audience
-from woodpecker.streaming.node.sequencer import Line, moved
+from woodpecker.streaming.node.read.tail_listeners import TailListeners
+from woodpecker.streaming.node.sequencer import Sequencer, moved
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
@@ -61,7 +61,7 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tools:
+class NodeContext:
     """What all lives of a node share."""
 
     runtime: Runtime
@@ -72,7 +72,7 @@ class Tools:
     clock: ToldClock
     node: str
     incarnation: str
-    guard: Guard
+    guard: Authorizer
     quotas: Quotas
 
 
@@ -86,7 +86,7 @@ class Connected(Protocol):
         """Producers may send so fast from now on."""
 
 
-class Life:
+class PchannelLeader:
     """See the module; it is ``Serving`` for consumers. One event loop.
 
     Args:
@@ -97,7 +97,7 @@ class Life:
 
     def __init__(
         self,
-        tools: Tools,
+        tools: NodeContext,
         name: str,
         term: int,
         log: Log,
@@ -119,7 +119,7 @@ class Life:
         self.index = index
         self.tools = tools
         self.ended = asyncio.Event()
-        self.line = Line(
+        self.line = Sequencer(
             writer,
             runtime,
             fold,
@@ -132,7 +132,7 @@ class Life:
         self.tail = tools.budget.open(fold.next_seq, lambda: writer.visible)
         self.runs = Runs(log, runtime, tools.budget)
         self.timers = Timers(self.line, runtime, max_age_ms=settings.transaction_max_age_ms)
-        self.audience = Audience()
+        self.audience = TailListeners()
         self.rate = RateState()
         self.counts = Counts(tools.observer, name)
         self.consumers = 0  # of all streams, also those that are about to begin
@@ -178,7 +178,7 @@ class Life:
         self.stop_admitting("this owner leaves")
         await self.written(self.line.write_control(Close()))
 
-    async def written(self, facts: Facts) -> None:
+    async def written(self, facts: BatchMeta) -> None:
         """Wait until all up to ``facts`` is acknowledged. Raises: NotWritten, OutcomeUnknown, Fenced."""
         try:
             await self.settled()
@@ -310,7 +310,7 @@ class Life:
         except WoodpeckerError as error:
             self.counts.add(Counter.STREAM_OWNERSHIP_CHECKS, result="unknown")
             text = f"it cannot be proven now that {self.name} is served here: {error}"
-            raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text)) from error
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text)) from error
         result = "owner" if is_mine else "replaced"
         self.counts.add(Counter.STREAM_OWNERSHIP_CHECKS, result=result)
         if not is_mine:
@@ -338,7 +338,7 @@ class Life:
         """What to tell a reader whose next seq is gone."""
         self.earliest = max(self.earliest, error.earliest or 0)
         text = f"seq {seq} of {self.name} was trimmed; the earliest is {self.earliest}"
-        return Refusal(kind=Class.OUT_OF_RANGE, message=text, earliest=self.earliest)
+        return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=self.earliest)
 
     def count_reading(self, by: int) -> None:
         """So many consumers more are reading the log."""
@@ -376,7 +376,7 @@ class Life:
 
     # --- what the line says ---
 
-    def _acked(self, piece: Piece) -> None:
+    def _acked(self, piece: LogBatch) -> None:
         if self._is_closed:
             return  # late, after a stop that could not wait
         self.written_bytes += piece.size_bytes

@@ -33,7 +33,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.node.leader import Life, Tools
+from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
@@ -74,12 +74,17 @@ class PchannelOwner:
     """
 
     def __init__(
-        self, tools: Tools, client: Client, name: str, log_name: str, on_change: Callable[[], None]
+        self,
+        tools: NodeContext,
+        client: Client,
+        name: str,
+        log_name: str,
+        on_change: Callable[[], None],
     ) -> None:
         self.name = name
         self.log_name = log_name
         self.machine = machine.OwnerState()
-        self.life: Life | None = None  # while it serves, or is closing
+        self.life: PchannelLeader | None = None  # while it serves, or is closing
         self._tools = tools
         self._client = client
         self._on_change = on_change
@@ -114,7 +119,7 @@ class PchannelOwner:
             await self._rested.wait()
 
     @property
-    def serving(self) -> Life | None:
+    def serving(self) -> PchannelLeader | None:
         """The life that serves now."""
         return self.life if self.machine.state is State.SERVING else None
 
@@ -293,7 +298,7 @@ class PchannelOwner:
                 "%s: its ticks are %d s ahead of this node's clock: an owner had a clock that was ahead",
                 self.name, ahead_us // 1_000_000,
             )  # fmt: skip
-        life = self.life = Life(
+        life = self.life = PchannelLeader(
             self._tools,
             self.name,
             term,
@@ -362,7 +367,7 @@ class PchannelOwner:
         self.life = self._writer = self._upkeep = self._log = None
         self._progress = Progress()
 
-    async def _leave(self, life: Life, upkeep: Upkeep) -> None:
+    async def _leave(self, life: PchannelLeader, upkeep: Upkeep) -> None:
         """The close record after all that is in flight; then checkpoint and end of the writer, side by side."""
         await life.record_close()
         await asyncio.gather(upkeep.write_checkpoint(), life.writer.close(), return_exceptions=True)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec import structs
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import Quota, Rules, quotas_of
 from woodpecker.streaming.core.admission import Pressure
 from woodpecker.streaming.core.fold import Fold
@@ -35,7 +35,7 @@ CHANNELS_A_TURN = 1_000
 class Quotas:
     """See the module. One event loop; cheap where there are none."""
 
-    def __init__(self, guard: Guard, runtime: Runtime) -> None:
+    def __init__(self, guard: Authorizer, runtime: Runtime) -> None:
         self._guard = guard
         self._runtime = runtime
         self._buckets: dict[str, Bucket] = {}  # by the names of the quota, as all that follow

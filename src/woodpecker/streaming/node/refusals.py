@@ -13,22 +13,22 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
-_CLASSES: tuple[tuple[type[WoodpeckerError], Class], ...] = (
-    (Corrupt, Class.CORRUPT),
-    (OutOfRange, Class.OUT_OF_RANGE),
-    (InvalidRequest, Class.INVALID),
-    (NotFound, Class.NOT_FOUND),
-    (Conflict, Class.LATER),
-    (OutcomeUnknown, Class.UNKNOWN),
-    (Unavailable, Class.UNAVAILABLE),
-    (Fenced, Class.FENCED),
+_CLASSES: tuple[tuple[type[WoodpeckerError], ErrorCode], ...] = (
+    (Corrupt, ErrorCode.CORRUPT),
+    (OutOfRange, ErrorCode.OUT_OF_RANGE),
+    (InvalidRequest, ErrorCode.INVALID),
+    (NotFound, ErrorCode.NOT_FOUND),
+    (Conflict, ErrorCode.LATER),
+    (OutcomeUnknown, ErrorCode.UNKNOWN),
+    (Unavailable, ErrorCode.UNAVAILABLE),
+    (Fenced, ErrorCode.FENCED),
 )
 
 
 def refusal_from(error: WoodpeckerError) -> Refusal:
     """The refusal that says the same."""
-    kind = next((kind for type_, kind in _CLASSES if isinstance(error, type_)), Class.UNKNOWN)
+    kind = next((kind for type_, kind in _CLASSES if isinstance(error, type_)), ErrorCode.UNKNOWN)
     earliest = error.earliest if isinstance(error, OutOfRange) else None
     return Refusal(kind=kind, message=str(error), earliest=-1 if earliest is None else earliest)

@@ -9,7 +9,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Request
@@ -38,15 +38,15 @@ class Relay:
             try:
                 return await endpoint.call(request, timeout_ms=CALL_TIMEOUT_MS)
             except Refused as error:
-                if error.refusal.kind not in (Class.NOT_LEADER, Class.UNAVAILABLE):
+                if error.refusal.kind not in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE):
                     raise
                 refused = error
                 self._address = ""  # it is not, or not there: what does the record say now?
-                if error.refusal.kind is Class.NOT_LEADER:
+                if error.refusal.kind is ErrorCode.NOT_LEADER:
                     self._address = error.refusal.address
         assert refused is not None
         text = f"no coordinator can be reached: {refused}; try again in some seconds"
-        raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+        raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
 
     async def discover(self, stream: Stream[frames.DiscoverDown, frames.DiscoverUp]) -> None:
         """Pass a stream on, both ways, until either side ends. Raises: as ``assign``."""
@@ -58,9 +58,9 @@ class Relay:
         try:
             await tasks[1]
         except Refused as error:
-            if error.refusal.kind is Class.NOT_LEADER:
+            if error.refusal.kind is ErrorCode.NOT_LEADER:
                 self._address = error.refusal.address
-            elif error.refusal.kind is Class.UNKNOWN:
+            elif error.refusal.kind is ErrorCode.UNKNOWN:
                 self._address = ""
             raise
         finally:
@@ -75,10 +75,10 @@ class Relay:
                 record = (await self._records.load(COORDINATOR)).record
             except WoodpeckerError as error:
                 text = f"this node cannot ask who is coordinator: {error}"
-                raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text)) from error
+                raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text)) from error
             if record is None or not record.address:
                 text = "no coordinator has ever run here: start one"
-                raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+                raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
             self._address = record.address
         return self._dialer.endpoint(self._address)
 

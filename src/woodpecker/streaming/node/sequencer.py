@@ -20,13 +20,13 @@ from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.admission import Admit, data_facts, facts_of
-from woodpecker.streaming.core.batch_meta import Body, Close, Facts, Limit
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Limit
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Piece, type_of
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
 
 Answer = Callable[[Refusal | None], None]
 """Called once: with None when it is so, or with what became of it instead."""
@@ -40,13 +40,13 @@ class _Waiting(Struct, kw_only=True, eq=False):
 
     answer: Answer | None
     future: asyncio.Future[Any] | None = None
-    piece: Piece | None = None
+    piece: LogBatch | None = None
     sent_us: int = 0
     tick: int = 0  # of the first thing it shows
     is_repeat: bool = False
 
 
-class Line:
+class Sequencer:
     """See the module. One event loop; nothing here awaits.
 
     Args:
@@ -65,7 +65,7 @@ class Line:
         ticks: Ticks,
         *,
         step_us: int,
-        on_acked: Callable[[Piece], None],
+        on_acked: Callable[[LogBatch], None],
         on_settled: Callable[[], None],
         on_end: Callable[[WoodpeckerError], None],
     ) -> None:
@@ -85,7 +85,7 @@ class Line:
         self._on_acked = on_acked
         self._on_settled = on_settled
         self._on_end = on_end
-        self._lost: Facts | None = None  # first batch that the fold holds, and the log perhaps
+        self._lost: BatchMeta | None = None  # first batch that the fold holds, and the log perhaps
         self._waiting: deque[_Waiting] = deque()
         self._batches: deque[_Waiting] = deque()  # those of them that are written
 
@@ -157,7 +157,7 @@ class Line:
     def write(
         self, admit: Admit, messages: Messages, size_bytes: int, answer: Answer,
         headers: Sequence[Properties] | None = None,
-    ) -> Facts:  # fmt: skip
+    ) -> BatchMeta:  # fmt: skip
         """Sequence an admitted batch. Raises: WoodpeckerError: nothing has happened, or the line has ended."""
         clock_us = self.clock_us
         tick = self.ticks.first(clock_us)
@@ -168,7 +168,7 @@ class Line:
     def write_control(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
         term: int = 0, step_us: int = 0,
-    ) -> Facts:  # fmt: skip
+    ) -> BatchMeta:  # fmt: skip
         """Sequence a control batch of one entry. Raises: as ``write``."""
         clock_us = self.clock_us
         tick = self.ticks.first(clock_us)
@@ -229,12 +229,12 @@ class Line:
 
     def _submit(
         self,
-        facts: Facts,
+        facts: BatchMeta,
         messages: Messages,
         size_bytes: int,
         answer: Answer | None,
         headers: Sequence[Properties] | None,
-    ) -> Facts:
+    ) -> BatchMeta:
         if self.ended is not None:
             raise self.ended
         if self._writer.next_seq != facts.seq:  # the writer gave up what the fold already holds
@@ -267,7 +267,7 @@ class Line:
         waiting = _Waiting(
             answer=answer,
             future=future,
-            piece=Piece(facts, size_bytes, messages),
+            piece=LogBatch(facts, size_bytes, messages),
             sent_us=self.monotonic_us,
             tick=facts.tick,
         )
@@ -341,12 +341,12 @@ def refusal_of(error: WoodpeckerError) -> Refusal:
 
 def moved(why: str, *, term: int = 0, address: str = "") -> Refusal:
     """Not here (any more): ask for a newer map, send the same again."""
-    return Refusal(kind=Class.MOVED, message=why, term=term, address=address)
+    return Refusal(kind=ErrorCode.MOVED, message=why, term=term, address=address)
 
 
 def unknown(error: WoodpeckerError) -> Refusal:
     """It may be in the log: the session answers a repeat."""
     return Refusal(
-        kind=Class.UNKNOWN,
+        kind=ErrorCode.UNKNOWN,
         message=f"it is not known whether it was written: {error}; send it again",
     )

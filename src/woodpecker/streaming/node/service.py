@@ -15,15 +15,15 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.channel_authorizer import Visitor
-from woodpecker.streaming.node.leader import Life, Tools
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.consume_stream import Consumption
@@ -55,7 +55,7 @@ Reply = TypeVar("Reply")
 
 _log = logging.getLogger("woodpecker.streaming")
 
-_ANSWERS: dict[type[Request[Any]], Callable[[Life, Any], Awaitable[object]]] = {
+_ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[object]]] = {
     requests.GetReadPoint: read_point,
     requests.DescribeTransaction: describe_transaction,
     requests.OpenCursor: open_cursor,
@@ -95,7 +95,7 @@ class StreamingNode:
         dialer: Dialer | None = None,
         settings: StreamSettings = DEFAULTS,
         observer: Observer = SILENT,
-        guard: Guard | None = None,
+        guard: Authorizer | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node = node
@@ -114,8 +114,8 @@ class StreamingNode:
             on_change=self._record_changed,
             on_lost=self._session_lost,
         )
-        guard = guard or Guard(Keyring(runtime=runtime), runtime)
-        self._tools = Tools(
+        guard = guard or Authorizer(Keyring(runtime=runtime), runtime)
+        self._tools = NodeContext(
             runtime=runtime,
             records=records,
             observer=observer,
@@ -264,17 +264,20 @@ class StreamingNode:
                 return await self._control(request)
         if type(request) not in _ANSWERS:
             text = f"{type(request).__name__} is not known here"
-            raise Refused(Refusal(kind=Class.INVALID, message=text))
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         name = request.pchannel  # type: ignore[attr-defined]  # all of these have one
         life = self.life_of(name)
-        visitor = Visitor(self._tools.guard)
+        visitor = ChannelAuthorizer(self._tools.guard)
         await visitor.look_up(self._tools.records, life.line.fold, getattr(request, "vcid", 0))
         reply = await _ANSWERS[type(request)](life, visitor.check(request, life.line.fold))
         visitor.note_done(request, life.line.fold)
         return reply
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
-        life, visitor = self.life_of(request.pchannel, request.term), Visitor(self._tools.guard)
+        life, visitor = (
+            self.life_of(request.pchannel, request.term),
+            ChannelAuthorizer(self._tools.guard),
+        )
         await visitor.look_up(self._tools.records, life.line.fold, request.vcid)
         visitor.check(request, life.line.fold)
         written = await append_control(life, request)
@@ -315,12 +318,12 @@ class StreamingNode:
         if self._is_stopping or incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} lives as {self.incarnation}, not {incarnation}"))
 
-    def _life_for(self, hello: frames.ProduceHello | frames.ConsumeHello) -> Life:
+    def _life_for(self, hello: frames.ProduceHello | frames.ConsumeHello) -> PchannelLeader:
         if hello.incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} was started anew: ask for a newer map"))
         return self.life_of(hello.pchannel, hello.term)
 
-    def life_of(self, pchannel: str, term: int | None = None) -> Life:
+    def life_of(self, pchannel: str, term: int | None = None) -> PchannelLeader:
         """The life that serves it. Raises: Refused: MOVED."""
         owner = self._owners.get(pchannel)
         life = None if owner is None else owner.serving
@@ -335,4 +338,4 @@ class StreamingNode:
 
 def _no_hello(frame: object) -> Refused:
     text = f"a stream begins with its Hello, not with {type(frame).__name__}"
-    return Refused(Refusal(kind=Class.INVALID, message=text))
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

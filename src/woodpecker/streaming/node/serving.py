@@ -11,7 +11,7 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import Tail
-from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.settings import StreamSettings
 
@@ -22,7 +22,7 @@ class Serving(Protocol):
     name: str  # of the pchannel
     term: int
     log: Log
-    line: Line
+    line: Sequencer
     tail: Tail
     runs: Runs
     runtime: Runtime

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.leader import Tools
+from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.ports import Stream
@@ -22,7 +22,7 @@ class Statuses:
         is_known: a coordinator has asked, in this life.
     """
 
-    def __init__(self, tools: Tools, owners: Mapping[str, PchannelOwner]) -> None:
+    def __init__(self, tools: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
         self._tools = tools
         self._owners = owners
         self._changed: dict[int, asyncio.Event] = {}

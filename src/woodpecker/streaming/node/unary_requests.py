@@ -9,7 +9,7 @@ from __future__ import annotations
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.batch_meta import Broadcast, Create, Facts, Keep
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep
 from woodpecker.streaming.core.orders import (
     Write,
     Written,
@@ -20,15 +20,15 @@ from woodpecker.streaming.core.orders import (
     judge_keep,
     judge_trim,
 )
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables import Verdict
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.starts import channel_of
 from woodpecker.streaming.node.sequencer import refusal_of
 
 
-async def read_point(life: Life, request: requests.GetReadPoint) -> requests.ReadPoint:
+async def read_point(life: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
     """What is acknowledged now, once it is proven that nobody else can have acknowledged more.
 
     Raises: Refused: MOVED, GONE, UNAVAILABLE.
@@ -40,14 +40,14 @@ async def read_point(life: Life, request: requests.GetReadPoint) -> requests.Rea
     return requests.ReadPoint(position=position, read_bytes=read_bytes, own_bytes=own_bytes)
 
 
-async def roll(life: Life, _request: requests.Roll) -> requests.Done:
+async def roll(life: PchannelLeader, _request: requests.Roll) -> requests.Done:
     """Begin a new segment of the log: options that were changed count from there on."""
     life.writer.roll()
     return requests.Done()
 
 
 async def describe_transaction(
-    life: Life, request: requests.DescribeTransaction
+    life: PchannelLeader, request: requests.DescribeTransaction
 ) -> requests.TransactionState:
     """Of everything sequenced so far, when that is acknowledged and the log was still ours.
 
@@ -63,7 +63,9 @@ async def describe_transaction(
     return requests.TransactionState(state="committed", position=found.position)
 
 
-async def committed(life: Life, request: requests.GetCommitted) -> requests.CommittedOffsets:
+async def committed(
+    life: PchannelLeader, request: requests.GetCommitted
+) -> requests.CommittedOffsets:
     """What a group of Kafka's consumers has committed, when all of it is acknowledged and the log was still ours.
 
     Raises: Refused: MOVED, UNAVAILABLE.
@@ -84,7 +86,9 @@ async def committed(life: Life, request: requests.GetCommitted) -> requests.Comm
     )
 
 
-async def append_control(life: Life, request: requests.AppendControl) -> requests.ControlWritten:
+async def append_control(
+    life: PchannelLeader, request: requests.AppendControl
+) -> requests.ControlWritten:
     """Write a control record, once. Raises: Refused; InvalidRequest: nothing has happened."""
     if life.refusal is not None:
         raise Refused(life.refusal)
@@ -112,7 +116,7 @@ async def append_control(life: Life, request: requests.AppendControl) -> request
     )
 
 
-async def _written(life: Life, write: Write, payload: bytes) -> Facts:
+async def _written(life: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
     """Raises: Refused: MOVED or UNKNOWN: what ended the writer says where to go on, not what befell it.
 
     InvalidRequest: no record can say so.
@@ -128,7 +132,7 @@ async def _written(life: Life, write: Write, payload: bytes) -> Facts:
     return facts
 
 
-def _judged(life: Life, request: requests.AppendControl) -> Write | Written | Refuse:
+def _judged(life: PchannelLeader, request: requests.AppendControl) -> Write | Written | Refuse:
     fold = life.line.fold
     match request.kind:
         case "vc-create":
@@ -151,4 +155,4 @@ def _judged(life: Life, request: requests.AppendControl) -> Write | Written | Re
             )
             return judge_broadcast(fold, request.vcid, broadcast)
     text = f"control records of kind {request.kind!r} are not known here"
-    raise Refused(Refusal(kind=Class.INVALID, message=text))
+    raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))

@@ -11,7 +11,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 VALUES_MAX = 2_500_000  # a batch within the limits of the service has fewer
 VARINT, LENGTH_DELIMITED = 0, 2  # wire types
@@ -62,7 +62,7 @@ def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX)
         raise _malformed() from None
     if left < 0:
         text = f"a frame of more than {most} values: send smaller batches"
-        raise Refused(Refusal(kind=Class.INVALID, message=text))
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> int:
@@ -110,4 +110,4 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _malformed() -> Refused:
-    return Refused(Refusal(kind=Class.INVALID, message="a frame that is not well formed"))
+    return Refused(Refusal(kind=ErrorCode.INVALID, message="a frame that is not well formed"))

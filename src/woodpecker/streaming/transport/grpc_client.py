@@ -20,7 +20,7 @@ from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.refusals import NOBODY, Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport import direct_port, grpc_route
@@ -98,7 +98,7 @@ class GrpcDialer:
         """The one to ``address``. Raises: Refused(UNAVAILABLE): this dialer is closed."""
         if self.is_closed:
             text = f"{address}: this client is closed; nothing was sent"
-            raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         if self._credentials is not None:
             self._look_at_files()
         if address not in self._channels:
@@ -228,9 +228,9 @@ class GrpcEndpoint:
                         await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
         except (TimeoutError, grpc.aio.UsageError):
             pass  # UsageError: the channel was closed meanwhile
-        kind, reason = Class.UNAVAILABLE, NOBODY
+        kind, reason = ErrorCode.UNAVAILABLE, NOBODY
         if why := await self._dialer.why_refused(self.address, cause):
-            kind, reason, cause = Class.DENIED, "", why
+            kind, reason, cause = ErrorCode.DENIED, "", why
         text = f"{what}: no connection: {cause}; nothing was sent"
         raise Refused(Refusal(kind=kind, message=text, reason=reason))
 
@@ -315,7 +315,7 @@ class GrpcStream:
     def _refuse(self, why: str) -> None:
         """Nobody waits for ever for the answer to what was never sent."""
         self._out.cut()
-        self._into.close(Refused(Refusal(kind=Class.INVALID, message=why)))
+        self._into.close(Refused(Refusal(kind=ErrorCode.INVALID, message=why)))
         self._call.cancel()
 
     async def _read(self) -> None:
@@ -344,5 +344,7 @@ class GrpcStream:
     def _refusal(self, error: grpc.aio.AioRpcError) -> Refusal:
         found = refusal_of(error, self.what)
         if self._identity.is_to_try_again(self._address, error):
-            return replace(found, kind=Class.UNKNOWN)  # as if it was cut: the next one gets through
+            return replace(
+                found, kind=ErrorCode.UNKNOWN
+            )  # as if it was cut: the next one gets through
         return found

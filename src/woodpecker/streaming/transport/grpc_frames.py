@@ -21,7 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from woodpecker.core.moved import mover
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core import refusals, values
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.grpc_bounds import Parser
@@ -43,7 +43,7 @@ FILES = (values_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2)
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "StartForm": (StartForm, None),
     "EndForm": (EndForm, None),
-    "RefusalClass": (Class, Class.UNKNOWN),  # of a newer server: nothing is known
+    "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # of a newer server: nothing is known
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 _MISSING = object()
@@ -67,7 +67,7 @@ _shapes: dict[str, Shape] = {}
 
 def invalid(text: str) -> Refused:
     """What came does not say what was meant."""
-    return Refused(Refusal(kind=Class.INVALID, message=text))
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 def shape_of(descriptor: Descriptor) -> Shape:

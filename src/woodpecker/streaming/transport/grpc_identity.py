@@ -74,7 +74,9 @@ class Identity:
         return True
 
 
-def _passes_of_user(key: str, before: list[passes.Pass]) -> list[passes.Pass]:
+def _passes_of_user(
+    key: str, before: list[passes.RequestSignature]
+) -> list[passes.RequestSignature]:
     try:
         return [passes.user_pass(key)]
     except InvalidRequest as error:

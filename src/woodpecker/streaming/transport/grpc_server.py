@@ -19,9 +19,9 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import use_threads_of
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.auth.authorizer import CALLER, Caller, Guard
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access import Rules
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS, server_credentials
@@ -71,7 +71,7 @@ class GrpcServer:
         self._has_served = False
         self._has_tls = access.has_tls
         self._refusals = Refusals(runtime, "this process")
-        self._guard = Guard(Keyring(access, runtime), runtime, Rules())
+        self._guard = Authorizer(Keyring(access, runtime), runtime, Rules())
         self._stop_watching: Callable[[], None] = lambda: None
         self._direct = DirectPort(runtime, access, settings)
         self._server = grpc.aio.server(options=settings.server_options())
@@ -118,7 +118,7 @@ class GrpcServer:
     # --- for the methods ---
 
     async def admit(self, context: grpc.aio.ServicerContext[Any, Any], path: str) -> None:
-        """Look at who calls, on the headers alone; ``CALLER`` is set. Ends the call of one who may not."""
+        """Look at who calls, on the headers alone; ``PRINCIPAL`` is set. Ends the call of one who may not."""
         headers: Any = context.invocation_metadata() or ()
         shown = [value for name, value in headers if name == HEADER]
         names: Any = context.auth_context().get("x509_common_name", ())
@@ -132,13 +132,13 @@ class GrpcServer:
             )
         except Refused as error:
             self._refusals.add(host, str(error))
-            self._guard.note("connect", caller=Caller(host=host), refused=str(error))
-            if error.refusal.kind is not Class.DENIED:
+            self._guard.note("connect", caller=Principal(host=host), refused=str(error))
+            if error.refusal.kind is not ErrorCode.DENIED:
                 await _refuse(context, error)
             code = grpc.StatusCode.UNAUTHENTICATED
             await context.abort(code, str(error), ((SPEAKS, "1"),))
         is_inner = caller.who.is_member and any(name == INNER for name, _ in headers)
-        CALLER.set(replace(caller, host=host, is_inner=is_inner))
+        PRINCIPAL.set(replace(caller, host=host, is_inner=is_inner))
 
     def _look_again(self) -> None:
         """Who is known no longer is cut off; with a newer secret or key he comes again."""
@@ -165,7 +165,7 @@ class GrpcServer:
         connection = context.peer()
         if self._streams[connection] >= self.settings.connection_streams:
             text = f"this connection has {self._streams[connection]} streams: end some, or connect again"
-            await _refuse(context, Refused(Refusal(kind=Class.UNAVAILABLE, message=text)))
+            await _refuse(context, Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text)))
         self._streams[connection] += 1
         try:
             await self._serve_stream(kind, context)
@@ -224,7 +224,7 @@ class _ServerEnd:
     """The server's end of a stream; it lives on when the call is cancelled under it."""
 
     def __init__(self, route: Route, method: StreamMethod, what: str, first_ms: int) -> None:
-        self.caller: Caller = CALLER.get()
+        self.caller: Principal = PRINCIPAL.get()
         self._method = method
         self._route = route
         self._what = what
@@ -276,7 +276,7 @@ class _ServerEnd:
                 return await self._route.read()
         except TimeoutError:
             text = f"nothing came on this stream within {self._first_ms} ms; open it again"
-            raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
     async def write(self) -> None:
         """Send what the service hands over, to its end. Raises: Refused: its end."""

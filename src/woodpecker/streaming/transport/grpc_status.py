@@ -12,38 +12,38 @@ from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import AioRpcError
 
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.transport.grpc_frames import decode_refusal, encode_refusal
 
 TRAILER = "wp-refusal-bin"
 LONGEST_DETAILS = 1000  # headers are short
 
-STATUS: Mapping[Class, StatusCode] = {
-    Class.MOVED: StatusCode.FAILED_PRECONDITION,
-    Class.LATER: StatusCode.RESOURCE_EXHAUSTED,
-    Class.UNKNOWN: StatusCode.UNKNOWN,
-    Class.GAP: StatusCode.FAILED_PRECONDITION,
-    Class.STALE_PRODUCER: StatusCode.ABORTED,
-    Class.EXPIRED: StatusCode.ABORTED,
-    Class.ABORTED: StatusCode.ABORTED,
-    Class.CONDITION: StatusCode.FAILED_PRECONDITION,
-    Class.GONE: StatusCode.NOT_FOUND,
-    Class.INVALID: StatusCode.INVALID_ARGUMENT,
-    Class.DENIED: StatusCode.PERMISSION_DENIED,
-    Class.OUT_OF_RANGE: StatusCode.OUT_OF_RANGE,
-    Class.FENCED: StatusCode.ABORTED,
-    Class.CORRUPT: StatusCode.DATA_LOSS,
-    Class.NOT_FOUND: StatusCode.NOT_FOUND,
-    Class.EXISTS: StatusCode.ALREADY_EXISTS,
-    Class.NOT_LEADER: StatusCode.FAILED_PRECONDITION,
-    Class.UNAVAILABLE: StatusCode.UNAVAILABLE,
+STATUS: Mapping[ErrorCode, StatusCode] = {
+    ErrorCode.MOVED: StatusCode.FAILED_PRECONDITION,
+    ErrorCode.LATER: StatusCode.RESOURCE_EXHAUSTED,
+    ErrorCode.UNKNOWN: StatusCode.UNKNOWN,
+    ErrorCode.GAP: StatusCode.FAILED_PRECONDITION,
+    ErrorCode.STALE_PRODUCER: StatusCode.ABORTED,
+    ErrorCode.EXPIRED: StatusCode.ABORTED,
+    ErrorCode.ABORTED: StatusCode.ABORTED,
+    ErrorCode.CONDITION: StatusCode.FAILED_PRECONDITION,
+    ErrorCode.GONE: StatusCode.NOT_FOUND,
+    ErrorCode.INVALID: StatusCode.INVALID_ARGUMENT,
+    ErrorCode.DENIED: StatusCode.PERMISSION_DENIED,
+    ErrorCode.OUT_OF_RANGE: StatusCode.OUT_OF_RANGE,
+    ErrorCode.FENCED: StatusCode.ABORTED,
+    ErrorCode.CORRUPT: StatusCode.DATA_LOSS,
+    ErrorCode.NOT_FOUND: StatusCode.NOT_FOUND,
+    ErrorCode.EXISTS: StatusCode.ALREADY_EXISTS,
+    ErrorCode.NOT_LEADER: StatusCode.FAILED_PRECONDITION,
+    ErrorCode.UNAVAILABLE: StatusCode.UNAVAILABLE,
 }
 
 # Said by gRPC itself before anything was handed to a service.
 _BEFORE = {
-    StatusCode.UNAUTHENTICATED: Class.DENIED,
-    StatusCode.PERMISSION_DENIED: Class.DENIED,
-    StatusCode.UNIMPLEMENTED: Class.INVALID,
+    StatusCode.UNAUTHENTICATED: ErrorCode.DENIED,
+    StatusCode.PERMISSION_DENIED: ErrorCode.DENIED,
+    StatusCode.UNIMPLEMENTED: ErrorCode.INVALID,
 }
 
 
@@ -68,8 +68,8 @@ def refusal_of(error: AioRpcError, what: str) -> Refusal:
             except DecodeError:
                 break
     code, details = error.code(), error.details() or ""
-    kind = _BEFORE.get(code, Class.UNKNOWN)
-    if kind is Class.UNKNOWN and "larger than max" in details:
-        kind = Class.INVALID
-    advice = "whether it was done is not known" if kind is Class.UNKNOWN else "nothing was done"
+    kind = _BEFORE.get(code, ErrorCode.UNKNOWN)
+    if kind is ErrorCode.UNKNOWN and "larger than max" in details:
+        kind = ErrorCode.INVALID
+    advice = "whether it was done is not known" if kind is ErrorCode.UNKNOWN else "nothing was done"
     return Refusal(kind=kind, message=f"{what}: {code.name}: {details}; {advice}")

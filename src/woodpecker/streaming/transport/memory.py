@@ -15,8 +15,8 @@ from typing import Any, Generic, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
-from woodpecker.streaming.auth.authorizer import CALLER, INSIDE, Caller
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.auth.authorizer import INSIDE, PRINCIPAL, Principal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.pipe import Pipe
@@ -53,12 +53,12 @@ class MemoryNetwork:
     ) -> MemoryServer:
         """Serve at ``address``; tasks are ``runtime``'s. Raises: Refused(EXISTS): it is taken."""
         if address in self._servers:
-            raise Refused(Refusal(kind=Class.EXISTS, message=f"{address} is in use"))
+            raise Refused(Refusal(kind=ErrorCode.EXISTS, message=f"{address} is in use"))
         server = MemoryServer(self, address, services, runtime or self.runtime)
         self._servers[address] = server
         return server
 
-    def dialer(self, source: str = "client", caller: Caller = INSIDE) -> MemoryDialer:
+    def dialer(self, source: str = "client", caller: Principal = INSIDE) -> MemoryDialer:
         """A dialer of somebody, who is known as ``caller``; several may go by one name."""
         return MemoryDialer(self, source, caller)
 
@@ -156,7 +156,7 @@ class MemoryServer:
 
         self._lines[number] = line
         context = self._context.copy()
-        context.run(CALLER.set, line.maker.caller)
+        context.run(PRINCIPAL.set, line.maker.caller)
         self._tasks[number] = task = context.run(self._runtime.spawn, work, name)
         task.add_done_callback(forget)
 
@@ -174,7 +174,7 @@ class MemoryServer:
 class MemoryDialer:
     """``Dialer`` of one member of the network."""
 
-    def __init__(self, network: MemoryNetwork, source: str, caller: Caller) -> None:
+    def __init__(self, network: MemoryNetwork, source: str, caller: Principal) -> None:
         self.caller = caller
         self._network = network
         self._source = source
@@ -217,7 +217,7 @@ class MemoryEndpoint:
         server = None if self._dialer.is_closed else self._network.server_at(self.address)
         if server is None:
             text = f"{what}: nobody answers there; nothing was done"
-            raise Refused(Refusal(kind=Class.UNAVAILABLE, message=text))
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         line = self._line(what)
         here, there = line.ends()
         server.start(line, _answer(server.services, there), f"answer {what}")
@@ -227,7 +227,7 @@ class MemoryEndpoint:
                 return await here.receive()  # type: ignore[return-value]  # of the request's type
         except TimeoutError:
             text = f"{what}: no answer within {timeout_ms} ms; whether it was done is not known"
-            raise Refused(Refusal(kind=Class.UNKNOWN, message=text)) from None
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
         finally:
             self._network.remove(line)
 

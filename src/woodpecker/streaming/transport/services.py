@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from woodpecker.streaming.auth.authorizer import CALLER, Guard
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import ask_as, members_only
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import (
     ASSIGNMENT_REQUESTS,
     HANDLER_REQUESTS,
@@ -52,12 +52,12 @@ class Services:
     assignment: AssignmentServer | None = None
     prove: Callable[[], Awaitable[Proven]] | None = None
     reach: Callable[[Reach], Awaitable[Reached]] | None = None
-    guard: Guard | None = None
+    guard: Authorizer | None = None
 
     def stream(self, kind: StreamKind) -> Serve:
         """What serves streams of this kind. Raises: Refused(INVALID): nobody here."""
         # Asked for every kind of stream: none is served to a caller whom the transport has not identified.
-        is_member = self.guard is None or CALLER.get().who.is_member
+        is_member = self.guard is None or PRINCIPAL.get().who.is_member
         if self.handler is not None and kind is StreamKind.PRODUCE:
             return self.handler.produce
         if self.handler is not None and kind is StreamKind.CONSUME:
@@ -71,13 +71,13 @@ class Services:
         raise not_served(kind)
 
     async def answer(self, request: Request[Reply]) -> Reply:
-        """The reply to a unary request, as far as ``CALLER`` may have it.
+        """The reply to a unary request, as far as ``PRINCIPAL`` may have it.
 
         Raises: Refused: by its service; INVALID: it is not served here; UNKNOWN: its service failed.
         """
         if self.guard is None:
             return await self._answer(request)
-        reply: Reply = await ask_as(self.guard, CALLER.get(), request, self._answer)
+        reply: Reply = await ask_as(self.guard, PRINCIPAL.get(), request, self._answer)
         return reply
 
     async def _answer(self, request: Request[Reply]) -> Reply:
@@ -104,7 +104,7 @@ def not_served(what: str) -> Refused:
     """The caller asked the wrong address."""
     return Refused(
         Refusal(
-            kind=Class.INVALID, message=f"{what} is not served at this address: ask another one"
+            kind=ErrorCode.INVALID, message=f"{what} is not served at this address: ask another one"
         )
     )
 
@@ -113,10 +113,10 @@ def failed(what: str, error: Exception) -> Refused:
     """A service raised what it should not: the caller learns that nothing is known; the log says why."""
     _log.error("%s failed", what, exc_info=error)
     text = f"{what} failed at the server: {error}; whether it was done is not known"
-    return Refused(Refusal(kind=Class.UNKNOWN, message=text))
+    return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def ended(what: str) -> Refused:
     """A stream is cut."""
     text = f"{what} has ended; nothing is known of what was not answered"
-    return Refused(Refusal(kind=Class.UNKNOWN, message=text))
+    return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))

@@ -6,7 +6,7 @@ from typing import Any
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.quotas import Use
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import (
     EndForm,
     Position,
@@ -29,7 +29,7 @@ FULL = frames.Messages(
 PLAIN = frames.Messages(payloads=[b"a", b"b", b"c"])
 NOTHING = frames.Messages(payloads=[])
 REFUSAL = Refusal(
-    kind=Class.LATER,
+    kind=ErrorCode.LATER,
     message="busy: wait",
     term=4,
     address="node:1",

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.services import Services
@@ -234,7 +234,7 @@ class StreamTransportSuite:
         await stream.send(HELLO)
         assert await drain(stream) == [frames.Closed()]
         error = await refused(self._send_until_it_fails(stream))
-        assert error.refusal.kind is Class.UNKNOWN
+        assert error.refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_refusal_arrives_whole_after_the_frames_before_it(
         self, endpoint: Endpoint, service: Service
@@ -256,7 +256,7 @@ class StreamTransportSuite:
             raise ValueError("a bug")
 
         service.work = work
-        assert (await refused(endpoint.produce().receive())).refusal.kind is Class.UNKNOWN
+        assert (await refused(endpoint.produce().receive())).refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_cut_by_the_client_is_unknown_to_the_server_which_ends_by_itself(
         self, endpoint: Endpoint, service: Service
@@ -268,9 +268,9 @@ class StreamTransportSuite:
         stream.cut()
         end = await service.ends.get()
         assert isinstance(end, Refused)
-        assert end.refusal.kind is Class.UNKNOWN
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
-        assert (await refused(stream.send(HELLO))).refusal.kind is Class.UNKNOWN
+        assert end.refusal.kind is ErrorCode.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
+        assert (await refused(stream.send(HELLO))).refusal.kind is ErrorCode.UNKNOWN
         await stream.close()
 
     async def test_a_cut_wakes_whoever_waits(self, endpoint: Endpoint, service: Service) -> None:
@@ -280,7 +280,7 @@ class StreamTransportSuite:
         waiting = asyncio.ensure_future(stream.receive())
         await asyncio.sleep(0)
         stream.cut()
-        assert (await refused(waiting)).refusal.kind is Class.UNKNOWN
+        assert (await refused(waiting)).refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_cut_by_the_server_is_unknown_to_the_client(
         self, endpoint: Endpoint, service: Service
@@ -292,7 +292,7 @@ class StreamTransportSuite:
         service.work = work
         stream = endpoint.produce()
         await stream.send(HELLO)
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_cancelled_receive_loses_nothing(
         self, endpoint: Endpoint, service: Service
@@ -348,17 +348,17 @@ class StreamTransportSuite:
 
     async def test_a_stream_to_nobody_is_unknown(self, place: Place, dialer: Dialer) -> None:
         stream = dialer.endpoint(await place.nowhere()).discover()
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
         error = await refused(self._send_until_it_fails(stream))
-        assert error.refusal.kind is Class.UNKNOWN
+        assert error.refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_stream_of_a_service_that_is_elsewhere_is_invalid(
         self, place: Place, service: Service, dialer: Dialer
     ) -> None:
         server = await place.serve(Services(handler=service))
         endpoint = dialer.endpoint(server.address)
-        assert (await refused(endpoint.status().receive())).refusal.kind is Class.INVALID
-        assert (await refused(endpoint.discover().receive())).refusal.kind is Class.INVALID
+        assert (await refused(endpoint.status().receive())).refusal.kind is ErrorCode.INVALID
+        assert (await refused(endpoint.discover().receive())).refusal.kind is ErrorCode.INVALID
         await server.close()
 
     # --- unary ---
@@ -381,7 +381,7 @@ class StreamTransportSuite:
     ) -> None:
         service.reply = ValueError("a bug")
         call = endpoint.call(requests.DeleteChannel(name="x", request="r"))
-        assert (await refused(call)).refusal.kind is Class.UNKNOWN
+        assert (await refused(call)).refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_request_that_is_served_elsewhere_is_invalid(
         self, place: Place, service: Service, dialer: Dialer
@@ -389,21 +389,21 @@ class StreamTransportSuite:
         server = await place.serve(Services(assignment=service))
         endpoint = dialer.endpoint(server.address)
         call = endpoint.call(requests.GetReadPoint(pchannel="p0", vcid=1))
-        assert (await refused(call)).refusal.kind is Class.INVALID
+        assert (await refused(call)).refusal.kind is ErrorCode.INVALID
         assert await endpoint.call(requests.AddPchannels(count=1)) == requests.Done()
         await server.close()
 
     async def test_a_request_to_nobody_is_unavailable(self, place: Place, dialer: Dialer) -> None:
         endpoint = dialer.endpoint(await place.nowhere())
         call = endpoint.call(requests.DescribeCluster(), timeout_ms=2000)
-        assert (await refused(call)).refusal.kind is Class.UNAVAILABLE
+        assert (await refused(call)).refusal.kind is ErrorCode.UNAVAILABLE
 
     async def test_a_time_out_is_unknown_and_takes_nothing_back(
         self, endpoint: Endpoint, service: Service
     ) -> None:
         service.wait = asyncio.Event()
         call = endpoint.call(requests.AddPchannels(count=1), timeout_ms=200)
-        assert (await refused(call)).refusal.kind is Class.UNKNOWN
+        assert (await refused(call)).refusal.kind is ErrorCode.UNKNOWN
         service.wait.set()
         await service.until(lambda: service.done)
 
@@ -433,8 +433,8 @@ class StreamTransportSuite:
         )
         await service.until(lambda: service.asked)
         await server.close()
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
-        assert (await refused(call)).refusal.kind is Class.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
+        assert (await refused(call)).refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_server_that_comes_back_is_found_by_the_same_dialer(
         self, place: Place, endpoint: Endpoint, service: Service, server: Server
@@ -442,7 +442,7 @@ class StreamTransportSuite:
         assert await endpoint.call(requests.AddPchannels(count=1)) == requests.Done()
         await server.close()
         call = endpoint.call(requests.AddPchannels(count=1), timeout_ms=2000)
-        assert (await refused(call)).refusal.kind in {Class.UNAVAILABLE, Class.UNKNOWN}
+        assert (await refused(call)).refusal.kind in {ErrorCode.UNAVAILABLE, ErrorCode.UNKNOWN}
         again = await place.serve(service.all, endpoint.address)
         for _ in range(100):
             try:
@@ -464,10 +464,10 @@ class StreamTransportSuite:
         await stream.send(HELLO)
         assert await stream.receive() == credit(HELLO)
         await dialer.close()
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
         end = await service.ends.get()
         assert isinstance(end, Refused)
-        assert end.refusal.kind is Class.UNKNOWN
+        assert end.refusal.kind is ErrorCode.UNKNOWN
 
     async def test_a_closed_dialer_ends_its_calls(
         self, place: Place, server: Server, service: Service
@@ -480,9 +480,9 @@ class StreamTransportSuite:
         )
         await service.until(lambda: service.asked)
         await dialer.close()
-        assert (await refused(call)).refusal.kind is Class.UNKNOWN
+        assert (await refused(call)).refusal.kind is ErrorCode.UNKNOWN
         late = endpoint.call(requests.AddPchannels(count=1))
-        assert (await refused(late)).refusal.kind is Class.UNAVAILABLE
+        assert (await refused(late)).refusal.kind is ErrorCode.UNAVAILABLE
 
     async def _send_until_it_fails(self, stream: AnyStream) -> None:
         """The end of the other side may be noticed late."""

@@ -130,7 +130,7 @@ def close_without_drain() -> Patches:
             return structs.replace(pipeline, mark=event.number), (Create(number=event.number),)
         return step(pipeline, event)
 
-    return [(group_committer.Pump, "drain", drain), (rules, "step", lax)]
+    return [(group_committer.GroupCommitter, "drain", drain), (rules, "step", lax)]
 
 
 @mutant("a live close puts its end mark before the closing CAS", "object")

@@ -16,7 +16,7 @@ from typing import Any
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position, StartForm
 from woodpecker.streaming.frames import Batch, BatchRefused, MapEntry, MapVersion, Messages
 from woodpecker.streaming.settings import StreamSettings
@@ -30,7 +30,7 @@ NODES = ("n1", "n2", "n3")
 SMALL = StreamSettings(chunk_bytes=300, chunk_from_bytes=1000, credit_bytes=2000)
 
 
-def refusal(kind: Class, **facts: Any) -> Refusal:
+def refusal(kind: ErrorCode, **facts: Any) -> Refusal:
     return Refusal(kind=kind, message=f"a test says {kind}", **facts)
 
 
@@ -193,7 +193,7 @@ class Node:
     def _check(self, hello: Any) -> None:
         service = self.service
         if service.owner != self.name or hello.term != service.term:
-            raise Refused(refusal(Class.MOVED, term=service.term))
+            raise Refused(refusal(ErrorCode.MOVED, term=service.term))
 
     # --- producing ---
 
@@ -227,7 +227,7 @@ class Node:
         service = self.service
         name, epoch = frame.producer, frame.epoch
         if len(name) > 200:
-            wrong = refusal(Class.INVALID)
+            wrong = refusal(ErrorCode.INVALID)
             return BatchRefused(session=frame.session, sequence=-1, refusal=wrong)
         if not name:
             service.grants += 1
@@ -238,7 +238,7 @@ class Node:
             service.sessions[name] = Session(epoch)
         session = service.sessions.get(name)
         if session is not None and session.epoch != epoch:
-            stale = refusal(Class.STALE_PRODUCER)
+            stale = refusal(ErrorCode.STALE_PRODUCER)
             return BatchRefused(session=frame.session, sequence=-1, refusal=stale)
         attached[frame.session] = (name, epoch)
         known = 0 if session is None else len(session.results)
@@ -268,16 +268,16 @@ class Node:
 
     def _refusal_of(self, batch: Batch, session: Session | None, epoch: int) -> Refusal | None:
         if session is not None and session.epoch != epoch:
-            return refusal(Class.STALE_PRODUCER)
+            return refusal(ErrorCode.STALE_PRODUCER)
         expected = 0 if session is None else len(session.results)
         if batch.sequence < expected:
             return None
         if batch.sequence > expected:
-            return refusal(Class.GAP, expected=expected)
+            return refusal(ErrorCode.GAP, expected=expected)
         if batch.txn_number >= 0 and session is not None:
             txn = session.txns.get(batch.txn_number)
             if txn is not None and txn.state == "aborted" and not batch.abort:
-                return refusal(Class.ABORTED, reason="expired")
+                return refusal(ErrorCode.ABORTED, reason="expired")
         return self.service.judge(batch)
 
     # --- consuming ---
@@ -403,7 +403,7 @@ class Node:
                 return self._open_cursor(request)
             case requests.CommitCursor():
                 return self._commit_cursor(request)
-        raise Refused(refusal(Class.INVALID))
+        raise Refused(refusal(ErrorCode.INVALID))
 
     def _describe(self, request: requests.DescribeTransaction) -> requests.TransactionState:
         session = self.service.sessions.get(request.producer)
@@ -431,7 +431,7 @@ class Node:
         service = self.service
         found = service.cursors[request.cursor]
         if found.generation != request.generation:
-            raise Refused(refusal(Class.FENCED))
+            raise Refused(refusal(ErrorCode.FENCED))
         state = requests.CursorState(
             cursor=request.cursor,
             vcid=VCID,

@@ -16,7 +16,7 @@ from woodpecker.streaming import Message, Position, StreamingClient, Tick, TickS
 from woodpecker.streaming.client.consumer import share_of
 from woodpecker.streaming.client.messages import as_where
 from woodpecker.streaming.client.places import StartInput, StopInput, parse_start, parse_stop
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm, Where
 from woodpecker.streaming.frames import Batch, Credit, Messages, Subscribe, Unsubscribe
 from woodpecker.streaming.requests import GetReadPoint
@@ -266,10 +266,10 @@ async def test_signals_of_time_come_when_asked_for() -> None:
 
 @on_virtual_time
 async def test_what_a_node_refuses_for_good_is_told() -> None:
-    cases: list[tuple[Class, type[Exception]]] = [
-        (Class.GONE, NotFound),
-        (Class.OUT_OF_RANGE, OutOfRange),
-        (Class.INVALID, InvalidRequest),
+    cases: list[tuple[ErrorCode, type[Exception]]] = [
+        (ErrorCode.GONE, NotFound),
+        (ErrorCode.OUT_OF_RANGE, OutOfRange),
+        (ErrorCode.INVALID, InvalidRequest),
     ]
     for kind, error in cases:
         async with serving() as (service, client):
@@ -287,7 +287,12 @@ async def test_what_can_be_handled_is_not_told() -> None:
             service,
             [
                 refusal(kind)
-                for kind in (Class.LATER, Class.UNAVAILABLE, Class.MOVED, Class.UNKNOWN)
+                for kind in (
+                    ErrorCode.LATER,
+                    ErrorCode.UNAVAILABLE,
+                    ErrorCode.MOVED,
+                    ErrorCode.UNKNOWN,
+                )
             ],
         )
         assert await _read(client, end="tail") == [b"1"]
@@ -300,7 +305,7 @@ async def test_one_that_is_sent_away_does_not_take_the_others_with_it() -> None:
         good = channel.consume()
         task = asyncio.create_task(anext(good))
         await asyncio.sleep(1)
-        _refuse(service, [refusal(Class.MOVED) for _ in range(20)])
+        _refuse(service, [refusal(ErrorCode.MOVED) for _ in range(20)])
         bad = asyncio.create_task(anext(channel.consume(start=Position(0, term=99))))
         await asyncio.sleep(60)
         service.put(b"1")
@@ -401,7 +406,7 @@ async def test_read_point_waits_for_an_owner_until_its_deadline() -> None:
         def answer(request: Any) -> Any:
             nonlocal left
             left -= 1
-            raise Refused(refusal(Class.MOVED if left >= 0 else Class.LATER, after_ms=600))
+            raise Refused(refusal(ErrorCode.MOVED if left >= 0 else ErrorCode.LATER, after_ms=600))
 
         service.answers[GetReadPoint] = answer
         with pytest.raises(Unavailable):

@@ -12,12 +12,12 @@ from woodpecker.streaming.client.in_flight import (
     CUT_BYTES,
     IN_FLIGHT,
     Draft,
-    Flight,
+    InFlightWindow,
     Verdict,
     judge,
 )
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 
 def _draft(name: str = "x", **facts: object) -> Draft:
@@ -27,33 +27,33 @@ def _draft(name: str = "x", **facts: object) -> Draft:
     return draft
 
 
-def _refusal(kind: Class, **facts: int) -> Refusal:
+def _refusal(kind: ErrorCode, **facts: int) -> Refusal:
     return Refusal(kind=kind, message="a test says so", **facts)  # type: ignore[arg-type]
 
 
 VERDICTS = [
     # class, was cut, may renew, verdict
-    (Class.MOVED, False, True, Verdict.REROUTE),
-    (Class.UNKNOWN, True, True, Verdict.REROUTE),
-    (Class.LATER, True, True, Verdict.AGAIN),
-    (Class.UNAVAILABLE, False, True, Verdict.AGAIN),
-    (Class.GAP, True, False, Verdict.AGAIN),
-    (Class.EXPIRED, False, True, Verdict.RENEW),
-    (Class.EXPIRED, False, False, Verdict.END),
-    (Class.ABORTED, False, True, Verdict.DROP),
-    (Class.ABORTED, True, True, Verdict.DROP),
-    (Class.STALE_PRODUCER, False, True, Verdict.END),
-    (Class.GONE, False, True, Verdict.END),
-    (Class.INVALID, False, True, Verdict.DROP),
-    (Class.CONDITION, False, True, Verdict.DROP),
-    (Class.INVALID, True, False, Verdict.END),
-    (Class.GONE, True, False, Verdict.END),
+    (ErrorCode.MOVED, False, True, Verdict.REROUTE),
+    (ErrorCode.UNKNOWN, True, True, Verdict.REROUTE),
+    (ErrorCode.LATER, True, True, Verdict.AGAIN),
+    (ErrorCode.UNAVAILABLE, False, True, Verdict.AGAIN),
+    (ErrorCode.GAP, True, False, Verdict.AGAIN),
+    (ErrorCode.EXPIRED, False, True, Verdict.RENEW),
+    (ErrorCode.EXPIRED, False, False, Verdict.END),
+    (ErrorCode.ABORTED, False, True, Verdict.DROP),
+    (ErrorCode.ABORTED, True, True, Verdict.DROP),
+    (ErrorCode.STALE_PRODUCER, False, True, Verdict.END),
+    (ErrorCode.GONE, False, True, Verdict.END),
+    (ErrorCode.INVALID, False, True, Verdict.DROP),
+    (ErrorCode.CONDITION, False, True, Verdict.DROP),
+    (ErrorCode.INVALID, True, False, Verdict.END),
+    (ErrorCode.GONE, True, False, Verdict.END),
 ]
 
 
 @pytest.mark.parametrize(("kind", "was_cut", "may_renew", "verdict"), VERDICTS)
 def test_what_a_refusal_means(
-    kind: Class, was_cut: bool, may_renew: bool, verdict: Verdict
+    kind: ErrorCode, was_cut: bool, may_renew: bool, verdict: Verdict
 ) -> None:
     assert judge(_draft(was_cut=was_cut), _refusal(kind), may_renew=may_renew) is verdict
 
@@ -77,7 +77,7 @@ def test_open_drafts_take_what_belongs_to_them() -> None:
 
 
 def test_an_open_draft_waits_while_something_is_in_flight() -> None:
-    flight = Flight()
+    flight = InFlightWindow()
     first, second, third = (_draft(is_open=is_open) for is_open in (False, True, False))
     flight.put(first)
     flight.put(second)
@@ -89,7 +89,7 @@ def test_an_open_draft_waits_while_something_is_in_flight() -> None:
 
 
 def test_a_gap_below_what_was_acknowledged_means_that_the_session_is_forgotten() -> None:
-    flight = Flight()
+    flight = InFlightWindow()
     for _ in range(2):
         flight.put(_draft())
         draft = flight.next_draft(0)
@@ -97,7 +97,7 @@ def test_a_gap_below_what_was_acknowledged_means_that_the_session_is_forgotten()
         flight.sent(draft)
     assert flight.on_ack(0) is not None
     assert flight.on_ack(0) is None  # again
-    gap = _refusal(Class.GAP, expected=0)
+    gap = _refusal(ErrorCode.GAP, expected=0)
     draft, verdict = flight.on_refused(1, gap, 0, is_anonymous=True)
     assert verdict is Verdict.RENEW
     assert flight.next_draft(0) is None
@@ -114,7 +114,7 @@ class _World:
     """
 
     def __init__(self, *, is_anonymous: bool) -> None:
-        self.flight = Flight()
+        self.flight = InFlightWindow()
         self.is_anonymous = is_anonymous
         self.log: list[str] = []
         self.session = 0
@@ -143,9 +143,9 @@ class _World:
             case 3:
                 self._judge(None)
             case 4:
-                self._judge(Class.LATER)
+                self._judge(ErrorCode.LATER)
             case 5:
-                self._judge(Class.INVALID)
+                self._judge(ErrorCode.INVALID)
             case 6 | 7:
                 self._answer()
             case 8:
@@ -180,7 +180,7 @@ class _World:
         sequences = [draft.sequence for draft in self.flight.flying]
         assert sequences == sorted(set(sequences))
 
-    def _judge(self, against: Class | None) -> None:
+    def _judge(self, against: ErrorCode | None) -> None:
         """The node takes the next frame: its session is asked first."""
         if not self.up:
             return
@@ -190,7 +190,7 @@ class _World:
             assert known[sequence] == name, "another batch under the number of one that is written"
             self.down.append((sequence, None))
         elif sequence > len(known):
-            self.down.append((sequence, _refusal(Class.GAP, expected=len(known))))
+            self.down.append((sequence, _refusal(ErrorCode.GAP, expected=len(known))))
         elif against is not None:
             self.down.append((sequence, _refusal(against, after_ms=50)))
         else:

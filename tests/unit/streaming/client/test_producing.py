@@ -22,7 +22,7 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.streaming import Message, StreamingClient
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.frames import Attach, Batch, KeepAlive, Rate
 from woodpecker.testing.virtual import on_virtual_time, run
 
@@ -174,7 +174,7 @@ async def test_later_is_waited_for_and_order_is_kept() -> None:
         def judge(batch: Batch) -> Any:
             nonlocal left
             left -= 1
-            return refusal(Class.LATER, after_ms=50) if left >= 0 else None
+            return refusal(ErrorCode.LATER, after_ms=50) if left >= 0 else None
 
         service.judge = judge
         producer = await _opened(client)
@@ -189,7 +189,7 @@ async def test_later_is_waited_for_and_order_is_kept() -> None:
 async def test_what_is_refused_leaves_no_gap_behind() -> None:
     async with serving() as (service, client):
         service.judge = lambda batch: (
-            refusal(Class.INVALID) if b"bad" in batch.messages.payloads else None
+            refusal(ErrorCode.INVALID) if b"bad" in batch.messages.payloads else None
         )
         producer = await _opened(client)
         texts = [b"1", b"bad", b"2", b"bad", b"3", b"4"]
@@ -212,7 +212,7 @@ def test_what_is_behind_a_refused_batch_is_not_given_its_number_if_it_was_cut(
         async with serving() as (service, client):
             producer = await _opened(client, name)
             service.judge = lambda batch: (
-                refusal(Class.INVALID) if b"bad" in batch.messages.payloads else None
+                refusal(ErrorCode.INVALID) if b"bad" in batch.messages.payloads else None
             )
 
             async def fault(stream: Any) -> None:  # "good" is not looked at any more
@@ -243,7 +243,7 @@ def test_what_is_behind_a_refused_batch_is_not_given_its_number_if_it_was_cut(
 async def test_a_part_that_is_refused_takes_its_transaction_with_it() -> None:
     async with serving() as (service, client):
         service.judge = lambda batch: (
-            refusal(Class.INVALID) if b"bad" in batch.messages.payloads else None
+            refusal(ErrorCode.INVALID) if b"bad" in batch.messages.payloads else None
         )
         producer = await _opened(client)
         with pytest.raises(InvalidRequest):  # noqa: PT012
@@ -261,7 +261,7 @@ async def test_a_part_that_is_refused_takes_its_transaction_with_it() -> None:
 async def test_no_part_of_a_large_message_is_written_without_the_others() -> None:
     async with serving() as (service, client):
         service.judge = lambda batch: (
-            refusal(Class.INVALID) if batch.messages.payloads[:1] == [b"b" * 300] else None
+            refusal(ErrorCode.INVALID) if batch.messages.payloads[:1] == [b"b" * 300] else None
         )
         producer = await _opened(client)
         large = b"".join(bytes([letter]) * 300 for letter in b"abcdefghij")
@@ -313,7 +313,7 @@ async def test_a_batch_once_unknown_stays_unknown_when_its_repeat_is_refused() -
 
         async def fault(stream: Any) -> None:
             stream.cut()
-            service.judge = lambda _: refusal(Class.GONE)
+            service.judge = lambda _: refusal(ErrorCode.GONE)
 
         service.fault, service.break_at = fault, service.points
         with pytest.raises(OutcomeUnknown):
@@ -328,7 +328,7 @@ async def test_a_batch_once_unknown_stays_unknown_when_its_repeat_is_refused() -
 async def test_gone_is_told_as_not_found() -> None:
     async with serving() as (service, client):
         producer = await _opened(client)
-        service.judge = lambda _: refusal(Class.GONE)
+        service.judge = lambda _: refusal(ErrorCode.GONE)
         with pytest.raises(NotFound):
             await producer.send(b"x")
         await producer.close()
@@ -390,7 +390,7 @@ async def test_an_anonymous_session_that_is_forgotten_is_replaced_if_that_can_do
     async with serving() as (service, client):
         producer = await _opened(client)
         await producer.send(b"1")
-        service.judge = lambda batch: refusal(Class.EXPIRED) if batch.sequence != 0 else None
+        service.judge = lambda batch: refusal(ErrorCode.EXPIRED) if batch.sequence != 0 else None
         await producer.send(b"2")
         await producer.close()
         assert service.payloads == [b"1", b"2"]
@@ -406,7 +406,7 @@ async def test_a_forgotten_session_with_an_unknown_batch_ends_the_producer() -> 
         async def fault(stream: Any) -> None:
             service.break_at = -1
             stream.cut()
-            service.judge = lambda _: refusal(Class.EXPIRED)
+            service.judge = lambda _: refusal(ErrorCode.EXPIRED)
 
         service.fault, service.break_at = fault, service.points
         with pytest.raises(ProducerExpired):
@@ -420,7 +420,7 @@ async def test_a_forgotten_session_with_an_unknown_batch_ends_the_producer() -> 
 async def test_nothing_is_told_before_the_deadline_and_the_producer_stays_usable() -> None:
     async with serving(timeout_s=5) as (service, client):
         producer = await _opened(client)
-        service.judge = lambda _: refusal(Class.LATER, after_ms=400)
+        service.judge = lambda _: refusal(ErrorCode.LATER, after_ms=400)
         begin = asyncio.get_running_loop().time()
         with pytest.raises(Overloaded):
             await producer.send(b"never")

@@ -19,7 +19,7 @@ from woodpecker.errors import (
 from woodpecker.streaming import StreamingClient
 from woodpecker.streaming.client.routing import Route, Routing, pause_ms
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import MapChange, MapEntry, MapVersion, Report
 from woodpecker.streaming.requests import (
     Broadcast,
@@ -51,7 +51,7 @@ class _Coordinator:
         self.to_say: asyncio.Queue[Any] = asyncio.Queue()
         self.heard: list[Any] = []
         self.opened = 0
-        self.answer = refusal(Class.UNAVAILABLE)
+        self.answer = refusal(ErrorCode.UNAVAILABLE)
 
     async def discover(self, stream: Any) -> None:
         self.opened += 1
@@ -113,7 +113,7 @@ async def test_changes_are_applied_and_a_wrong_digest_asks_for_the_whole() -> No
 @on_virtual_time
 async def test_another_address_is_asked_when_one_is_silent_and_the_leader_first() -> None:
     routing, there = await _routing("a", "b", "c")
-    there["a"].to_say.put_nowait(Refused(refusal(Class.NOT_LEADER, address="c")))
+    there["a"].to_say.put_nowait(Refused(refusal(ErrorCode.NOT_LEADER, address="c")))
     await asyncio.sleep(1)
     assert (there["b"].opened, there["c"].opened) == (0, 1)
     there["c"].to_say.put_nowait(
@@ -151,7 +151,7 @@ async def test_a_route_waits_after_a_failure_but_not_for_a_newer_owner() -> None
     loop = asyncio.get_running_loop()
     waits = []
     for _ in range(10):
-        route.failed(entry, refusal(Class.UNKNOWN))
+        route.failed(entry, refusal(ErrorCode.UNKNOWN))
         begin = loop.time()
         assert await route.next() == entry
         waits.append(loop.time() - begin)
@@ -159,7 +159,7 @@ async def test_a_route_waits_after_a_failure_but_not_for_a_newer_owner() -> None
     assert 5 <= waits[-1] <= 10
     second = first.changed(MapVersion(epoch=1, counter=2), [_entry(2, "n2", serving=False)])
     third = second.changed(MapVersion(epoch=1, counter=3), [_entry(2, "n2")])
-    route.failed(entry, refusal(Class.MOVED))
+    route.failed(entry, refusal(ErrorCode.MOVED))
     there["a"].to_say.put_nowait(second.since(first))
     task = asyncio.create_task(route.next())
     await asyncio.sleep(100)
@@ -184,7 +184,7 @@ async def test_a_route_never_goes_back_to_an_owner_of_a_smaller_term() -> None:
     route = Route(routing, VirtualRuntime(), PCHANNEL)
     first = EMPTY_MAP.changed(MapVersion(epoch=1, counter=1), [_entry(2, "n2")])
     there["a"].to_say.put_nowait(first.whole())
-    route.failed(await route.next(), refusal(Class.UNKNOWN))
+    route.failed(await route.next(), refusal(ErrorCode.UNKNOWN))
     second = first.changed(MapVersion(epoch=2, counter=1), [_entry(1)])
     there["a"].to_say.put_nowait(second.whole())
     task = asyncio.create_task(route.next())
@@ -216,7 +216,7 @@ async def test_calls_of_the_coordinator() -> None:
 
         def delete(request: DeleteChannel) -> Done:
             if request.name not in there:
-                raise Refused(refusal(Class.NOT_FOUND))
+                raise Refused(refusal(ErrorCode.NOT_FOUND))
             there.discard(request.name)
             return Done()
 
@@ -232,7 +232,7 @@ async def test_calls_of_the_coordinator() -> None:
             await client.open_channel("nothing")
 
         def create(request: CreateChannel) -> Channel:
-            raise Refused(refusal(Class.EXISTS))
+            raise Refused(refusal(ErrorCode.EXISTS))
 
         service.answers[CreateChannel] = create
         with pytest.raises(AlreadyExists):
@@ -248,10 +248,10 @@ async def test_a_call_that_nobody_answers_in_time() -> None:
     async with serving(timeout_s=3) as (service, client):
 
         def later(request: Any) -> Any:
-            raise Refused(refusal(Class.LATER, after_ms=100))
+            raise Refused(refusal(ErrorCode.LATER, after_ms=100))
 
         def nobody_knows(request: Any) -> Any:
-            raise Refused(refusal(Class.UNKNOWN))
+            raise Refused(refusal(ErrorCode.UNKNOWN))
 
         service.answers[CreateChannel] = service.answers[Locate] = later
         with pytest.raises(Unavailable):
@@ -299,8 +299,8 @@ async def test_what_the_leader_said_is_told_not_that_another_does_not_lead() -> 
     runtime = VirtualRuntime()
     network = MemoryNetwork(runtime)
     leader, stand_by = _Coordinator(), _Coordinator()
-    leader.answer = refusal(Class.LATER)
-    stand_by.answer = refusal(Class.NOT_LEADER, address="a")
+    leader.answer = refusal(ErrorCode.LATER)
+    stand_by.answer = refusal(ErrorCode.NOT_LEADER, address="a")
     network.serve("a", Services(assignment=leader))
     network.serve("b", Services(assignment=stand_by))
     dialer = network.dialer()

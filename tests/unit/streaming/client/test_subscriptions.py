@@ -12,7 +12,7 @@ from tests.unit.streaming.client.test_consuming import FAULTS
 
 from woodpecker.errors import Closed, Fenced, InvalidRequest
 from woodpecker.streaming import Message, Position, Where
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.requests import CommitCursor
 from woodpecker.testing.virtual import on_virtual_time, run
 
@@ -243,7 +243,7 @@ async def test_a_store_that_is_away_delays_and_loses_nothing() -> None:
         async with channel.subscribe("mailer") as sub:
 
             def away(request: Any) -> Any:
-                raise Refused(refusal(Class.UNAVAILABLE, after_ms=100))
+                raise Refused(refusal(ErrorCode.UNAVAILABLE, after_ms=100))
 
             service.answers[CommitCursor] = away
             await sub.ack(await anext(sub))

@@ -14,12 +14,12 @@ from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.reachability import Ears
+from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import (
     AppendControl,
     Assign,
@@ -98,7 +98,9 @@ class FakeNode:
             on_change=lambda _: None,
             on_lost=self.lost.append,
         )
-        ears = Ears(self.world.records, self.world.network.dialer(self.address), self.address)
+        ears = ReachabilityProbe(
+            self.world.records, self.world.network.dialer(self.address), self.address
+        )
         services = Services(handler=self, manager=self, reach=ears.answer)
         self.server = self.world.network.serve(self.address, services)
         await self.session.register(address=self.address, features_max=LEVEL)
@@ -191,9 +193,9 @@ class FakeNode:
     def _append(self, request: AppendControl) -> ControlWritten:
         name = request.pchannel
         if self.serving.get(name) != request.term:
-            raise Refused(Refusal(kind=Class.MOVED, message="not here"))
+            raise Refused(Refusal(kind=ErrorCode.MOVED, message="not here"))
         if self.world.log.claims[name] != request.term:
-            raise Refused(Refusal(kind=Class.UNKNOWN, message="fenced"))
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message="fenced"))
         return ControlWritten(position=self.world.log.append(request))
 
     def _do(self, name: str, work: Any) -> None:
@@ -292,7 +294,7 @@ class World:
             observer=self.gauges,
         )
         coordinator.start()
-        ears = Ears(
+        ears = ReachabilityProbe(
             self.records,
             self.network.dialer(address),
             address,

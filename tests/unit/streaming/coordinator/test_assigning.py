@@ -9,7 +9,7 @@ import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
 from woodpecker.streaming.core.records import Assignment
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import AddPchannels, Assign, Drain, Freeze, Move, SetPolicy
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.faulty import Fault
@@ -121,7 +121,7 @@ async def test_an_outage_of_metadata_moves_nothing() -> None:
     await world.sleep(60)
     with pytest.raises(Refused) as refused:
         await world.ask(Move(pchannel="p1"))
-    assert refused.value.refusal.kind is Class.UNAVAILABLE
+    assert refused.value.refusal.kind is ErrorCode.UNAVAILABLE
     world.faults.is_away = world.node_faults.is_away = False
     await world.sleep(30)
     assert await world.pchannels() == before
@@ -323,7 +323,7 @@ async def test_a_node_without_answers_is_not_waited_for() -> None:
         await world.node(name)
 
     def mute(request: object) -> None:
-        raise Refused(Refusal(kind=Class.UNKNOWN, message="lost"))
+        raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message="lost"))
 
     world.nodes["n1"].before = mute
     await world.until(world.all_assigned, 140)

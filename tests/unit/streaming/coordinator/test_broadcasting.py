@@ -13,7 +13,7 @@ from tests.unit.streaming.coordinator.kit import World
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.records import BroadcastState, Counters
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import (
     AppendControl,
     Broadcast,
@@ -55,7 +55,7 @@ async def counters(world: World) -> Counters:
     return record
 
 
-def refusing(channel: str, kind: Class) -> Callable[[Request[Any]], None]:
+def refusing(channel: str, kind: ErrorCode) -> Callable[[Request[Any]], None]:
     def before(request: Request[Any]) -> None:
         is_broadcast = isinstance(request, AppendControl) and request.kind == "broadcast"
         if is_broadcast and request.name == channel:  # type: ignore[attr-defined]
@@ -90,19 +90,19 @@ async def test_callers_at_once_under_one_key_share_it() -> None:
 @pytest.mark.parametrize(
     ("request_", "kind"),
     [
-        (Broadcast(key="k", targets=["a", "no"], payload=b""), Class.NOT_FOUND),
-        (Broadcast(key="k", targets=[], payload=b""), Class.INVALID),
-        (Broadcast(key="k", targets=["a", "a"], payload=b""), Class.INVALID),
-        (Broadcast(key="k", targets=["a"], payload=bytes(70_000)), Class.INVALID),
-        (Broadcast(key="k", targets=["a"], payload=b"", type="t" * 257), Class.INVALID),
-        (Broadcast(key="a/b", targets=["a"], payload=b""), Class.INVALID),
-        (GetBroadcast(key="no"), Class.NOT_FOUND),
-        (ResumeBroadcast(key="no"), Class.NOT_FOUND),
+        (Broadcast(key="k", targets=["a", "no"], payload=b""), ErrorCode.NOT_FOUND),
+        (Broadcast(key="k", targets=[], payload=b""), ErrorCode.INVALID),
+        (Broadcast(key="k", targets=["a", "a"], payload=b""), ErrorCode.INVALID),
+        (Broadcast(key="k", targets=["a"], payload=bytes(70_000)), ErrorCode.INVALID),
+        (Broadcast(key="k", targets=["a"], payload=b"", type="t" * 257), ErrorCode.INVALID),
+        (Broadcast(key="a/b", targets=["a"], payload=b""), ErrorCode.INVALID),
+        (GetBroadcast(key="no"), ErrorCode.NOT_FOUND),
+        (ResumeBroadcast(key="no"), ErrorCode.NOT_FOUND),
     ],
 )
 @on_virtual_time
 async def test_what_cannot_be_is_refused_before_anything_begins(
-    request_: Request[Any], kind: Class
+    request_: Request[Any], kind: ErrorCode
 ) -> None:
     world = await running()
     with pytest.raises(Refused) as refused:
@@ -129,7 +129,7 @@ async def test_lost_answers_of_the_store(fault: Fault) -> None:
 @on_virtual_time
 async def test_a_deleted_target_is_skipped() -> None:
     world = await running()
-    world.nodes["n1"].before = refusing("b", Class.GONE)
+    world.nodes["n1"].before = refusing("b", ErrorCode.GONE)
     info = await world.ask(Broadcast(key="k", targets=NAMES, payload=b"x"))
     assert info.state == "done" and list(info.skipped) == ["b"] and len(info.positions) == 2
     world.nodes["n1"].before = lambda _: None
@@ -142,7 +142,7 @@ async def test_a_deleted_target_is_skipped() -> None:
 @on_virtual_time
 async def test_what_does_not_heal_is_parked_and_a_person_decides() -> None:
     world = await running()
-    world.nodes["n1"].before = refusing("b", Class.INVALID)
+    world.nodes["n1"].before = refusing("b", ErrorCode.INVALID)
     info = await world.ask(Broadcast(key="k", targets=NAMES, payload=b"x", resources=["r"]))
     assert info.state == "parked" and "b: no" in info.reason and len(info.positions) == 2
     other = await world.ask(Broadcast(key="k2", targets=["a"], payload=b"", resources=["s"]))
@@ -167,7 +167,7 @@ async def test_what_does_not_heal_is_parked_and_a_person_decides() -> None:
 @on_virtual_time
 async def test_a_parked_broadcast_may_be_skipped_also_by_the_next_coordinator() -> None:
     world = await running()
-    world.nodes["n1"].before = refusing("b", Class.INVALID)
+    world.nodes["n1"].before = refusing("b", ErrorCode.INVALID)
     await world.ask(Broadcast(key="k", targets=NAMES, payload=b"x", resources=["r"]))
     await world.coordinator("c2")
     await world.coordinators.pop("c1").stop()
@@ -182,7 +182,7 @@ async def test_a_parked_broadcast_may_be_skipped_also_by_the_next_coordinator() 
 @on_virtual_time
 async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks() -> None:
     world = await running()
-    world.nodes["n1"].before = refusing("b", Class.UNKNOWN)
+    world.nodes["n1"].before = refusing("b", ErrorCode.UNKNOWN)
     first = world.runtime.spawn(
         world.ask(Broadcast(key="k", targets=NAMES, payload=b"1", resources=["r"])), "first"
     )

@@ -12,7 +12,7 @@ from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import (
     AppendControl,
     CreateChannel,
@@ -56,7 +56,7 @@ async def test_a_channel_is_made_found_listed_and_deleted() -> None:
     assert await world.ask(CreateChannel(name="a", request="r2", exist_ok=True)) == made
     with pytest.raises(Refused) as refused:
         await world.ask(CreateChannel(name="a", request="r2"))
-    assert refused.value.refusal.kind is Class.EXISTS
+    assert refused.value.refusal.kind is ErrorCode.EXISTS
     await world.ask(DeleteChannel(name="a", request="r3"))
     await world.ask(DeleteChannel(name="a", request="r3"))
     assert (await world.ask(Locate(names=["a"]))).channels == []
@@ -79,7 +79,7 @@ async def test_a_retention_that_keeps_nothing_is_refused() -> None:
     ):
         with pytest.raises(Refused, match=r"at least 1|not enforced yet") as refused:
             await world.ask(wrong)
-        assert refused.value.refusal.kind is Class.INVALID
+        assert refused.value.refusal.kind is ErrorCode.INVALID
     assert (await world.ask(ListChannels())).channels == []
     await world.stop()
 
@@ -142,7 +142,7 @@ async def test_lost_answers_of_the_store_make_nothing_twice(fault: Fault) -> Non
 def failing(*kinds: str) -> Any:
     def before(request: Request[Any]) -> None:
         if isinstance(request, AppendControl) and request.kind in kinds:
-            raise Refused(Refusal(kind=Class.UNKNOWN, message="cut"))
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message="cut"))
 
     return before
 
@@ -195,7 +195,7 @@ async def test_without_a_node_that_is_said_in_time_and_nothing_is_begun() -> Non
             Refused, match=r"no streaming node serves it.*`woodpecker node serve`"
         ) as refused:
             await world.ask(CreateChannel(name="a", request="r1"))
-    assert refused.value.refusal.kind is Class.LATER, "not done, and nobody will"
+    assert refused.value.refusal.kind is ErrorCode.LATER, "not done, and nobody will"
     async with asyncio.timeout(1):  # whoever is asking when its time is up could not be sure
         with pytest.raises(Refused, match="nothing was done"):
             await world.ask(CreateChannel(name="a", request="r1"))
@@ -228,7 +228,7 @@ async def test_whoever_hears_no_end_of_what_is_begun_is_told_that_it_may_come() 
         async with asyncio.timeout(10):
             with pytest.raises(Refused) as refused:
                 await world.ask(request)
-        assert refused.value.refusal.kind is Class.UNKNOWN
+        assert refused.value.refusal.kind is ErrorCode.UNKNOWN
 
     def away(request: Request[Any]) -> None:
         world.faults.is_away = isinstance(request, AppendControl)
@@ -236,7 +236,7 @@ async def test_whoever_hears_no_end_of_what_is_begun_is_told_that_it_may_come() 
     world.nodes["n1"].before = away
     with pytest.raises(Refused) as refused:
         await world.ask(CreateChannel(name="c", request="r4"))
-    assert refused.value.refusal.kind is Class.UNKNOWN
+    assert refused.value.refusal.kind is ErrorCode.UNKNOWN
     world.nodes["n1"].before = lambda _: None
     world.faults.is_away = False
     await world.sleep(30)
@@ -288,7 +288,7 @@ async def test_late_repeats_do_not_touch_what_came_after() -> None:
     await world.ask(delete)
     with pytest.raises(Refused) as refused:
         await world.ask(create)
-    assert refused.value.refusal.kind is Class.GONE, "it was made, and deleted since"
+    assert refused.value.refusal.kind is ErrorCode.GONE, "it was made, and deleted since"
     again = await world.ask(CreateChannel(name="a", request="r3"))
     await world.ask(delete)
     assert (await world.ask(Locate(names=["a"]))).channels == [again], "that was another one"

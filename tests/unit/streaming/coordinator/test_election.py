@@ -13,7 +13,7 @@ from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap, a
 from woodpecker.streaming.core.election import abdicated, may_stand_early
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello, MapChange, Report
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
@@ -62,7 +62,7 @@ async def test_a_stand_by_sends_to_the_leader_and_follows_a_killed_one() -> None
     await world.sleep(5)
     with pytest.raises(Refused) as refused:
         await second.assign(DescribeCluster())
-    assert refused.value.refusal.kind is Class.NOT_LEADER
+    assert refused.value.refusal.kind is ErrorCode.NOT_LEADER
     assert refused.value.refusal.address == "c1:1"
     before = await world.pchannels()
     await world.kill_coordinator("c1")
@@ -134,7 +134,7 @@ async def test_maps_are_whole_at_first_then_change_and_a_new_epoch_wins() -> Non
     await world.sleep(2)
     await world.coordinators.pop("c1").stop()
     await world.sleep(3)
-    assert all(f.ended and f.ended.refusal.kind is Class.NOT_LEADER for f in followers)
+    assert all(f.ended and f.ended.refusal.kind is ErrorCode.NOT_LEADER for f in followers)
     follower = Follower(world, "c2:1")
     follower.map = followers[0].map
     await world.sleep(3)

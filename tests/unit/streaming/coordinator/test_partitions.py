@@ -9,7 +9,7 @@ from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.streaming.codec.records import FEATURES, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.records import Features, Life
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.requests import (
     AppendControl,
     ChangeChannel,
@@ -68,10 +68,14 @@ async def test_a_topic_grows_and_never_takes_a_channel_over() -> None:
     ):
         with pytest.raises(Refused) as refused:
             await world.ask(change)
-        assert refused.value.refusal.kind in (Class.EXISTS, Class.INVALID, Class.NOT_FOUND)
+        assert refused.value.refusal.kind in (
+            ErrorCode.EXISTS,
+            ErrorCode.INVALID,
+            ErrorCode.NOT_FOUND,
+        )
     with pytest.raises(Refused) as refused:
         await world.ask(CreateChannel(name="a", request="r2", partitions=4))
-    assert refused.value.refusal.kind is Class.EXISTS
+    assert refused.value.refusal.kind is ErrorCode.EXISTS
     assert (await world.ask(Locate(names=["a"]))).channels == [grown]
     await world.stop()
 

@@ -16,7 +16,7 @@ from woodpecker.streaming.core.admission import (
     facts_of,
     judge,
 )
-from woodpecker.streaming.core.batch_meta import Body, Close, Create, Facts, TableLimits, Term
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Create, TableLimits, Term
 from woodpecker.streaming.core.features import FIRST
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.ticks import next_limit, start_of_term
@@ -34,7 +34,7 @@ class Pchannel:
     limits: TableLimits = field(default_factory=TableLimits)
     features: int = FIRST
     fold: Fold = field(default_factory=Fold)
-    log: list[Facts] = field(default_factory=list)
+    log: list[BatchMeta] = field(default_factory=list)
     payloads: list[list[bytes]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -44,7 +44,7 @@ class Pchannel:
     def tick(self) -> int:
         return max(self.fold.last_tick + 1, self.clock_us)
 
-    def put(self, facts: Facts, payloads: list[bytes] | None = None) -> Facts:
+    def put(self, facts: BatchMeta, payloads: list[bytes] | None = None) -> BatchMeta:
         self.fold.apply(facts)
         self.log.append(facts)
         self.payloads.append([b""] * facts.count if payloads is None else payloads)
@@ -57,12 +57,12 @@ class Pchannel:
 
     def control(
         self, body: Body, *, vcid: int = 0, tick: int | None = None, term: int = 0
-    ) -> Facts:
+    ) -> BatchMeta:
         tick = self.tick if tick is None else tick
         limit = tick + 1 if isinstance(body, Close) else self.limit(tick)
         return self.put(facts_of(self.fold, body, tick=tick, limit=limit, vcid=vcid, term=term))
 
-    def take_over(self) -> Facts:
+    def take_over(self) -> BatchMeta:
         tick = start_of_term(
             limit=self.fold.limit, last_tick=self.fold.last_tick, clock_us=self.clock_us
         )
@@ -70,14 +70,14 @@ class Pchannel:
         body = Term(incarnation=f"node-{term}", features=self.features, limits=self.limits)
         return self.control(body, tick=tick, term=term)
 
-    def create(self, vcid: int) -> Facts:
+    def create(self, vcid: int) -> BatchMeta:
         return self.control(Create(name=f"ch{vcid}"), vcid=vcid)
 
     def judge(self, asked: Asked, pressure: Pressure | None = None) -> Admit | Repeat | Refuse:
         pressure = Pressure() if pressure is None else pressure
         return judge(self.fold, asked, tick=self.tick, pressure=pressure, settings=self.settings)
 
-    def send(self, asked: Asked, pressure: Pressure | None = None) -> Facts | Repeat | Refuse:
+    def send(self, asked: Asked, pressure: Pressure | None = None) -> BatchMeta | Repeat | Refuse:
         verdict = self.judge(asked, pressure)
         if not isinstance(verdict, Admit):
             return verdict

@@ -11,11 +11,11 @@ from tests.unit.streaming.core.kit import Pchannel
 from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
+    BatchMeta,
     Broadcast,
     Close,
     Data,
     Delete,
-    Facts,
     Grant,
     Limit,
     TableLimits,
@@ -159,7 +159,7 @@ def dumb_read(channel: Pchannel, vcid: int) -> list[Message]:
     return messages
 
 
-def _whole(channel: Pchannel, commit: Facts, data: Data) -> list[Message]:
+def _whole(channel: Pchannel, commit: BatchMeta, data: Data) -> list[Message]:
     payloads = [
         payload
         for facts, own in zip(channel.log, channel.payloads, strict=True)
@@ -178,7 +178,7 @@ def _whole(channel: Pchannel, commit: Facts, data: Data) -> list[Message]:
 def _verdicts(channel: Pchannel) -> dict[int, int]:
     """By transaction: seq of the batch that decided it, if that is its commit; else -1."""
     verdicts: dict[int, int] = {}
-    opened: dict[int, Facts] = {}
+    opened: dict[int, BatchMeta] = {}
     for facts in channel.log:
         column, body = facts.column, facts.column.body
         if isinstance(body, Data) and body.begin:

@@ -11,9 +11,9 @@ from woodpecker.streaming.core.assignment import (
     Ask,
     Memory,
     NodeLife,
+    OwnerObservation,
     Release,
     Reread,
-    Sight,
     Timing,
     View,
     Wait,
@@ -21,7 +21,7 @@ from woodpecker.streaming.core.assignment import (
     shown,
     step,
 )
-from woodpecker.streaming.core.fleet import Standing
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -33,12 +33,14 @@ RECORD = PchannelRecord(
 )
 
 
-def sight(state: str = "", term: int = 4, **fields: int | str) -> Sight:
+def sight(state: str = "", term: int = 4, **fields: int | str) -> OwnerObservation:
     status = PchannelStatus(pchannel="p", term=term, state=state, **fields)  # type: ignore[arg-type]
-    return Sight(standing=Standing.LIVE, is_heard=True, status=status if state else None)
+    return OwnerObservation(
+        standing=NodeHealth.LIVE, is_heard=True, status=status if state else None
+    )
 
 
-def view(now_ms: float = 0.0, owner: Sight | None = None, **fields: object) -> View:
+def view(now_ms: float = 0.0, owner: OwnerObservation | None = None, **fields: object) -> View:
     def choose(avoid: object) -> NodeLife | None:
         return OTHER if OTHER.node not in avoid else None  # type: ignore[operator]
 
@@ -90,7 +92,7 @@ def test_an_opening_that_stands_still_goes_elsewhere_as_one_more_failure() -> No
 
 
 def test_an_owner_that_cannot_be_heard_has_less_patience() -> None:
-    unheard = Sight(standing=Standing.LIVE, is_heard=False)
+    unheard = OwnerObservation(standing=NodeHealth.LIVE, is_heard=False)
     memory, act = step(ASSIGNING, Memory(), view(0.0, unheard), TIMING)
     assert act == Ask()
     memory, act = step(ASSIGNING, memory, view(5_000.0, unheard), TIMING)
@@ -130,7 +132,7 @@ def test_a_former_owner_is_waited_for_so_long_and_no_longer() -> None:
 
 def test_unplanned_is_asked_at_once() -> None:
     record = replace(ASSIGNING, term=5, owner=Owner(**OTHER_FIELDS, term=5), former=(OWNER,))
-    unheard = Sight(standing=Standing.LIVE, is_heard=False)
+    unheard = OwnerObservation(standing=NodeHealth.LIVE, is_heard=False)
     assert step(record, Memory(), view(0.0, sight(), formers=(unheard,)), TIMING)[1] == Ask()
 
 
@@ -162,17 +164,17 @@ def test_failures_in_a_row_pause_ever_longer_and_are_forgotten_when_it_serves() 
 def test_a_report_counts_only_when_the_owner_is_silent() -> None:
     reported = view(0.0, sight("serving"), is_reported=True)
     assert isinstance(step(RECORD, Memory(), reported, TIMING)[1], Wait)
-    unheard = Sight(standing=Standing.LIVE, is_heard=False)
+    unheard = OwnerObservation(standing=NodeHealth.LIVE, is_heard=False)
     assert isinstance(step(RECORD, Memory(), view(0.0, unheard), TIMING)[1], Wait)
     silent = view(0.0, unheard, is_reported=True)
     assert isinstance(step(RECORD, Memory(), silent, TIMING)[1], Write)
 
 
 def test_unsure_is_waited_for_and_gone_is_not() -> None:
-    unsure = Sight(standing=Standing.UNSURE, is_heard=False)
+    unsure = OwnerObservation(standing=NodeHealth.UNSURE, is_heard=False)
     act = step(RECORD, Memory(), view(0.0, unsure), TIMING)[1]
     assert isinstance(act, Wait) and "n1" in act.whom
-    gone = Sight(standing=Standing.GONE, is_heard=False)
+    gone = OwnerObservation(standing=NodeHealth.GONE, is_heard=False)
     nobody = view(0.0, gone, choose=lambda _: None)
     act = step(RECORD, Memory(), nobody, TIMING)[1]
     assert isinstance(act, Write) and act.record.state is Assignment.UNASSIGNED

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from woodpecker.streaming.core import fleet
-from woodpecker.streaming.core.fleet import Fleet, Standing
+from woodpecker.streaming.core.fleet import Fleet, NodeHealth
 from woodpecker.streaming.core.records import NodeRecord
 
 TTL_MS = 10_000.0
@@ -41,11 +41,11 @@ class Watch:
                         self.fleet, name, record.incarnation, self.now_ms, self.now_ms, TTL_MS
                     )
 
-    def standing(self, name: str, incarnation: str = "a") -> Standing:
+    def standing(self, name: str, incarnation: str = "a") -> NodeHealth:
         return self.fleet.standing(name, incarnation, self.now_ms, TTL_MS)
 
     def gone(self) -> set[str]:
-        return {name for name in self.records if self.standing(name) is Standing.GONE}
+        return {name for name in self.records if self.standing(name) is NodeHealth.GONE}
 
     def lose(self, *names: str) -> None:
         self.beating -= set(names)
@@ -54,9 +54,9 @@ class Watch:
 
 def test_before_anybody_has_looked_nobody_is_gone() -> None:
     before = Fleet()
-    assert before.standing("n0", "a", 0.0, TTL_MS) is Standing.UNSURE
+    assert before.standing("n0", "a", 0.0, TTL_MS) is NodeHealth.UNSURE
     after = fleet.looked_at(before, {}, 0.0, TTL_MS)
-    assert after.standing("n0", "a", 0.0, TTL_MS) is Standing.GONE
+    assert after.standing("n0", "a", 0.0, TTL_MS) is NodeHealth.GONE
 
 
 def test_who_beats_or_answers_lives() -> None:
@@ -64,19 +64,19 @@ def test_who_beats_or_answers_lives() -> None:
     watch.beating.discard("n0")
     watch.answering.discard("n1")
     watch.pass_s(60)
-    assert [watch.standing(f"n{i}") for i in range(3)] == [Standing.LIVE] * 3
+    assert [watch.standing(f"n{i}") for i in range(3)] == [NodeHealth.LIVE] * 3
 
 
 def test_a_silent_session_is_asked_before_it_is_given_up() -> None:
     watch = Watch(3)
     watch.lose("n0")
     watch.pass_s(9)
-    assert watch.standing("n0") is Standing.LIVE
+    assert watch.standing("n0") is NodeHealth.LIVE
     watch.pass_s(3)
-    assert watch.standing("n0") is Standing.GONE
+    assert watch.standing("n0") is NodeHealth.GONE
     watch.answering.add("n0")
     watch.pass_s(1)
-    assert watch.standing("n0") is Standing.LIVE, "it was only gone for a while"
+    assert watch.standing("n0") is NodeHealth.LIVE, "it was only gone for a while"
 
 
 def test_a_list_that_lacks_nodes_is_no_proof_of_their_death() -> None:
@@ -85,10 +85,10 @@ def test_a_list_that_lacks_nodes_is_no_proof_of_their_death() -> None:
     records = watch.records
     watch.records, watch.beating = {"n1": records["n1"]}, set()
     watch.pass_s(1)
-    assert [watch.standing(name) for name in records] == [Standing.LIVE] * 3
+    assert [watch.standing(name) for name in records] == [NodeHealth.LIVE] * 3
     watch.records = records
     watch.pass_s(1)
-    assert [watch.standing(name) for name in records] == [Standing.LIVE] * 3
+    assert [watch.standing(name) for name in records] == [NodeHealth.LIVE] * 3
     watch.answering = {"n1"}
     for _ in range(20):
         watch.records = {"n1": records["n1"]}
@@ -98,7 +98,7 @@ def test_a_list_that_lacks_nodes_is_no_proof_of_their_death() -> None:
                 watch.fleet, name, "a", watch.now_ms, watch.now_ms, TTL_MS
             )
     assert [watch.standing(name) for name in records] == [
-        Standing.GONE, Standing.LIVE, Standing.GONE,
+        NodeHealth.GONE, NodeHealth.LIVE, NodeHealth.GONE,
     ]  # fmt: skip
     assert list(watch.fleet.nodes) == ["n1"], "nor are they shown"
 
@@ -108,8 +108,11 @@ def test_another_process_of_its_name_and_a_goodbye_count_at_once() -> None:
     watch.records["n0"] = replace(watch.records["n0"], incarnation="b")
     watch.records["n1"] = replace(watch.records["n1"], is_up=False)
     watch.pass_s(1)
-    assert watch.standing("n0", "a") is Standing.GONE and watch.standing("n0", "b") is Standing.LIVE
-    assert watch.standing("n1") is Standing.GONE and watch.standing("nobody") is Standing.GONE
+    assert (
+        watch.standing("n0", "a") is NodeHealth.GONE
+        and watch.standing("n0", "b") is NodeHealth.LIVE
+    )
+    assert watch.standing("n1") is NodeHealth.GONE and watch.standing("nobody") is NodeHealth.GONE
 
 
 def test_more_than_half_gone_at_once_is_not_believed_for_a_ttl() -> None:
@@ -204,11 +207,11 @@ def test_who_refuses_connections_is_gone_at_once_and_back_when_heard() -> None:
     watch = Watch(3)
     now_ms = watch.now_ms
     found = fleet.deserted(watch.fleet, "n1", "a")
-    assert found.standing("n1", "a", now_ms, TTL_MS) is Standing.GONE
-    assert found.standing("n2", "a", now_ms, TTL_MS) is Standing.LIVE
+    assert found.standing("n1", "a", now_ms, TTL_MS) is NodeHealth.GONE
+    assert found.standing("n2", "a", now_ms, TTL_MS) is NodeHealth.LIVE
     assert fleet.deserted(found, "n2", "older") == found  # said of an earlier life
     found = fleet.heard(found, "n1", "a", now_ms)
-    assert found.standing("n1", "a", now_ms, TTL_MS) is Standing.LIVE
+    assert found.standing("n1", "a", now_ms, TTL_MS) is NodeHealth.LIVE
 
 
 def test_records_that_stand_still_for_long_are_read_rarely_but_not_after_news() -> None:

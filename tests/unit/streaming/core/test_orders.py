@@ -9,21 +9,21 @@ from tests.unit.streaming.core.kit import Pchannel
 from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import (
+    BatchMeta,
     Broadcast,
     Create,
     Delete,
-    Facts,
     Grant,
     TableLimits,
     Trim,
 )
 from woodpecker.streaming.core.orders import AttachedAs, Write, Written
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.tables import KEPT_VERDICTS, Verdict
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 
-def kind_of(verdict: object) -> Class:
+def kind_of(verdict: object) -> ErrorCode:
     assert isinstance(verdict, Refuse)
     return verdict.refusal.kind
 
@@ -34,7 +34,7 @@ def test_attaching() -> None:
     fresh = orders.attach(channel.fold, "anon", 0)
     assert isinstance(fresh, AttachedAs)
     assert fresh.next_sequence == 0
-    assert kind_of(orders.attach(channel.fold, "n", 5)) is Class.EXPIRED
+    assert kind_of(orders.attach(channel.fold, "n", 5)) is ErrorCode.EXPIRED
     grant = channel.control(Grant(producer="n"))
     assert orders.granted(channel.fold, "n") == AttachedAs(
         producer="n", epoch=grant.seq, next_sequence=0, rests_on=grant.end
@@ -43,15 +43,15 @@ def test_attaching() -> None:
     again = orders.attach(channel.fold, "n", grant.seq)
     assert isinstance(again, AttachedAs)
     assert again.next_sequence == 1
-    assert kind_of(orders.attach(channel.fold, "n", 0)) is Class.STALE_PRODUCER
-    assert kind_of(orders.attach(channel.fold, "n", 99)) is Class.MOVED
+    assert kind_of(orders.attach(channel.fold, "n", 0)) is ErrorCode.STALE_PRODUCER
+    assert kind_of(orders.attach(channel.fold, "n", 99)) is ErrorCode.MOVED
 
 
 def test_a_grant_needs_room_for_the_session() -> None:
     channel = Pchannel(limits=TableLimits(sessions=1))
     channel.control(Grant(producer="n"))
     assert isinstance(orders.grant(channel.fold, "n", tick=channel.tick), Grant)
-    assert kind_of(orders.grant(channel.fold, "m", tick=channel.tick)) is Class.LATER
+    assert kind_of(orders.grant(channel.fold, "m", tick=channel.tick)) is ErrorCode.LATER
 
 
 def test_creating_and_deleting_channels() -> None:
@@ -65,7 +65,7 @@ def test_creating_and_deleting_channels() -> None:
     assert isinstance(again, Written)
     assert again.place.seq == made.seq
     small = StreamSettings(vchannels_per_pchannel=1)
-    assert kind_of(orders.judge_create(channel.fold, 8, create, settings=small)) is Class.LATER
+    assert kind_of(orders.judge_create(channel.fold, 8, create, settings=small)) is ErrorCode.LATER
     assert orders.judge_delete(channel.fold, 7) == Write(body=Delete(), vcid=7)
     channel.control(Delete(), vcid=7)
     assert isinstance(orders.judge_delete(channel.fold, 7), Written)
@@ -76,16 +76,16 @@ def test_a_create_that_comes_after_the_delete_creates_nothing() -> None:
     assert isinstance(orders.judge_delete(channel.fold, 7), Write)
     channel.control(Delete(), vcid=7)
     late = orders.judge_create(channel.fold, 7, Create(name="a"), settings=DEFAULTS)
-    assert kind_of(late) is Class.GONE
+    assert kind_of(late) is ErrorCode.GONE
     channel.create(7)
     assert 7 not in channel.fold.vchannels
 
 
 def test_trimming_a_channel() -> None:
     channel = Pchannel()
-    assert kind_of(orders.judge_trim(channel.fold, 1, 0)) is Class.GONE
+    assert kind_of(orders.judge_trim(channel.fold, 1, 0)) is ErrorCode.GONE
     channel.create(1)
-    assert kind_of(orders.judge_trim(channel.fold, 1, 99)) is Class.INVALID
+    assert kind_of(orders.judge_trim(channel.fold, 1, 99)) is ErrorCode.INVALID
     channel.control(Trim(before=2), vcid=1)
     assert channel.fold.vchannels[1].trim_before == 2
     assert isinstance(orders.judge_trim(channel.fold, 1, 1), Written)
@@ -104,15 +104,15 @@ def test_a_broadcast_is_written_once_for_each_channel() -> None:
     assert isinstance(again, Written)
     assert again.place.seq == first.seq
     assert isinstance(orders.judge_broadcast(channel.fold, 2, broadcast), Write)
-    assert kind_of(orders.judge_broadcast(channel.fold, 3, broadcast)) is Class.GONE
+    assert kind_of(orders.judge_broadcast(channel.fold, 3, broadcast)) is ErrorCode.GONE
     channel.control(Broadcast(id=8, floor=8), vcid=2)
-    assert kind_of(orders.judge_broadcast(channel.fold, 2, broadcast)) is Class.INVALID
+    assert kind_of(orders.judge_broadcast(channel.fold, 2, broadcast)) is ErrorCode.INVALID
     assert set(channel.fold.broadcasts) == {(8, 2)}
 
 
-def begin(channel: Pchannel, number: int, **more: Any) -> Facts:
+def begin(channel: Pchannel, number: int, **more: Any) -> BatchMeta:
     facts = channel.send(channel.asked("n", number=number, begin=True, **more))
-    assert isinstance(facts, Facts)
+    assert isinstance(facts, BatchMeta)
     return facts
 
 

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.quotas import (
     share,
     together,
 )
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 
 RULES = Rules(quotas={"a.*": Quota(consumers=2), "b.*": Quota(channels=1)})
 
@@ -82,16 +82,16 @@ def test_what_members_write_together_is_the_rate(wanted: tuple[int, ...]) -> Non
     ("kept", "full_for_ms", "kind"),
     [
         (99, SETTLED_MS, None),
-        (100, 0, Class.LATER),  # a channel that moves may have counted twice
-        (100, SETTLED_MS, Class.INVALID),
-        (500, SETTLED_MS, Class.INVALID),
+        (100, 0, ErrorCode.LATER),  # a channel that moves may have counted twice
+        (100, SETTLED_MS, ErrorCode.INVALID),
+        (500, SETTLED_MS, ErrorCode.INVALID),
     ],
 )
-def test_bytes_kept(kept: int, full_for_ms: float, kind: Class | None) -> None:
+def test_bytes_kept(kept: int, full_for_ms: float, kind: ErrorCode | None) -> None:
     found = kept_problem("a.*", Quota(bytes_kept=100), kept, full_for_ms)
     assert (None if found is None else found.kind) == kind
     assert found is None or "quota of 'a.*' is 100 bytes kept" in found.message
-    assert found is None or (found.reason == QUOTA) == (kind is Class.INVALID)
+    assert found is None or (found.reason == QUOTA) == (kind is ErrorCode.INVALID)
     assert kept_problem("a.*", Quota(), kept, full_for_ms) is None
 
 

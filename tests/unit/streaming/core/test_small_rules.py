@@ -6,7 +6,7 @@ from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.filters import matches
 from woodpecker.streaming.core.rates import Load, Mode, RateState, step
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.retention import kept_from, trim_point
 from woodpecker.streaming.core.tables import Vchannel
 from woodpecker.streaming.core.transactions import KEEP_ALIVE_OVER, TOO_OLD, Expiry
@@ -169,7 +169,7 @@ def test_a_cursor_is_moved_by_its_newest_generation_only() -> None:
     assert (second.generation, second.done) == (2, first.done)
     refused = moved(second, 9)
     assert isinstance(refused, Refusal)
-    assert refused.kind is Class.FENCED
+    assert refused.kind is ErrorCode.FENCED
     after = moved(second, 9, 2)
     assert isinstance(after, CursorRecord)
     assert (after.done.seq, after.low) == (9, 8)

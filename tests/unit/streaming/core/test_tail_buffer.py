@@ -9,13 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core.batch_meta import Facts, Null
+from woodpecker.streaming.core.batch_meta import BatchMeta, Null
 from woodpecker.streaming.core.tail_buffer import SWEEP, TailBuffer
 
 
-def batch(seq: int, count: int = 1) -> Facts:
+def batch(seq: int, count: int = 1) -> BatchMeta:
     column = Pchannel().control(Null()).column
-    return Facts(seq=seq, count=count, tick=seq, column=column)
+    return BatchMeta(seq=seq, count=count, tick=seq, column=column)
 
 
 def test_an_idle_buffer_attaches_at_its_end_only() -> None:

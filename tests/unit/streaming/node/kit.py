@@ -19,7 +19,7 @@ from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
@@ -30,7 +30,7 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -109,7 +109,7 @@ class Member:
     server: MemoryServer
 
     @property
-    def life(self) -> Life:
+    def life(self) -> PchannelLeader:
         life = self.node.owners[P].life
         assert life is not None
         return life
@@ -203,7 +203,7 @@ class Cluster:
         )  # fmt: skip
         return term
 
-    async def assign(self, member: Member) -> Life:
+    async def assign(self, member: Member) -> PchannelLeader:
         """Let it serve; the life."""
         await self.order(member)
         await until(lambda: member.state in ("serving", "failed", "closed"))
@@ -462,5 +462,5 @@ async def consume(cluster: Cluster, member: Member, **fields: Any) -> Consuming:
     return consuming
 
 
-def is_class(answer: Any, kind: Class) -> bool:
+def is_class(answer: Any, kind: ErrorCode) -> bool:
     return getattr(answer, "refusal", None) is not None and answer.refusal.kind is kind

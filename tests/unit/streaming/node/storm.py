@@ -10,10 +10,10 @@ from typing import Any
 from tests.unit.streaming.node.kit import VCID, Cluster, Got, Member, P
 
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
 
-AGAIN = {Class.MOVED, Class.UNKNOWN, Class.LATER, Class.GAP, Class.UNAVAILABLE}
+AGAIN = {ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.LATER, ErrorCode.GAP, ErrorCode.UNAVAILABLE}
 
 
 class Storm:

@@ -19,7 +19,7 @@ from tests.unit.streaming.node.kit import (
 )
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import EndForm, Start, StartForm, Stop, Where
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -176,7 +176,7 @@ async def test_a_consumer_sees_only_its_channel() -> None:
         assert await consuming.until(5, 1) == [b"%d" % n for n in range(0, 10, 2)]
         assert await consuming.until(5, 2) == [b"%d" % n for n in range(1, 10, 2)]
         refused = await consuming.subscribe(3, vcid=9)
-        assert is_class(refused, Class.GONE)
+        assert is_class(refused, ErrorCode.GONE)
         assert "was deleted, and its name with it" in refused.refusal.message
         await consuming.close()
 
@@ -351,17 +351,17 @@ async def test_out_of_range_is_said_and_beyond_the_tail_only_by_the_owner() -> N
         ack = await producing.put(b"a")
         consuming = await Consuming(cluster, member).open()
         refused = await consuming.subscribe(1, start=at(StartForm.SEQ, ack.seq + 10))
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         assert "'latest'" in refused.refusal.message, "what to do next"
         refused = await consuming.subscribe(2, start=at(StartForm.SEQ, 0))
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         assert refused.refusal.earliest == 1, "where the channel begins"
         refused = await consuming.subscribe(3, start=at(StartForm.SEQ, 1, term=2))
-        assert is_class(refused, Class.MOVED)
+        assert is_class(refused, ErrorCode.MOVED)
         new = await cluster.node("n2")
         await cluster.assign(new)
         refused = await consuming.subscribe(4, start=at(StartForm.SEQ, ack.seq + 10))
-        assert is_class(refused, Class.MOVED), "a stale owner must not say OUT_OF_RANGE"
+        assert is_class(refused, ErrorCode.MOVED), "a stale owner must not say OUT_OF_RANGE"
         await consuming.close()
 
 
@@ -378,7 +378,7 @@ async def test_a_trim_of_the_channel_hides_what_is_below() -> None:
         consuming = await consume(cluster, member)
         assert await consuming.until(2) == [b"3", b"4"]
         refused = await consuming.subscribe(2, start=at(StartForm.SEQ, acks[1].seq))
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         assert refused.refusal.earliest == acks[3].seq
         await consuming.close()
 
@@ -394,7 +394,8 @@ async def test_a_deleted_channel_ends_its_consumers_after_its_last_message() -> 
         )
         await consuming.until(1)
         assert is_class(
-            await consuming.wait_for(lambda f: isinstance(f, frames.ConsumerRefused)), Class.GONE
+            await consuming.wait_for(lambda f: isinstance(f, frames.ConsumerRefused)),
+            ErrorCode.GONE,
         )
         await consuming.close()
 
@@ -434,7 +435,7 @@ async def test_unsubscribe_and_subscribe_again() -> None:
         position = ended.position
         await consuming.subscribe(1, start=at(StartForm.POSITION, position.seq, position.index))
         assert await consuming.until(2) == [b"a", b"b"]
-        assert is_class(await consuming.subscribe(2, credit_bytes=0), Class.INVALID)
+        assert is_class(await consuming.subscribe(2, credit_bytes=0), ErrorCode.INVALID)
         await consuming.close()
 
 

@@ -28,7 +28,7 @@ from woodpecker.streaming.codec.checkpoint import decoding, encode_checkpoint, e
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.upkeep import scheduler
@@ -189,7 +189,7 @@ async def test_a_cursor_is_made_attached_moved_and_fenced() -> None:
     async with one_node() as (cluster, member):
         with pytest.raises(Refused) as refused:
             await open_cursor(member, attach=False)
-        assert refused.value.refusal.kind is Class.NOT_FOUND
+        assert refused.value.refusal.kind is ErrorCode.NOT_FOUND
         producing = await produce(cluster, member)
         acks = [await producing.put(b"%d" % n) for n in range(5)]
         state = await open_cursor(member, where=Where(type="x"))
@@ -205,7 +205,7 @@ async def test_a_cursor_is_made_attached_moved_and_fenced() -> None:
         assert (taken.generation, taken.done, taken.ranges) == (2, done, ranges)
         with pytest.raises(Refused) as refused:
             await commit(member, 1, Position(acks[4].seq, low=acks[4].seq))
-        assert refused.value.refusal.kind is Class.FENCED
+        assert refused.value.refusal.kind is ErrorCode.FENCED
         reset = await commit(member, 2, Position(1, low=1), reset=True)
         assert (reset.done.seq, reset.generation) == (1, 3)
         listed = await member.endpoint.call(requests.ListCursors(pchannel=P, vcid=7))
@@ -222,7 +222,7 @@ async def test_the_filter_of_a_cursor_stays_whoever_attaches() -> None:
         state = await open_cursor(member, where=Where(type="x"))
         with pytest.raises(Refused) as refused:
             await open_cursor(member, nonce="2", where=Where(type="y"))
-        assert refused.value.refusal.kind is Class.INVALID
+        assert refused.value.refusal.kind is ErrorCode.INVALID
         seen = await open_cursor(member, attach=False)
         assert seen == state, "who is refused fences nobody"
         taken = await open_cursor(member, nonce="3")  # says nothing of a filter
@@ -240,7 +240,7 @@ async def test_a_replaced_owner_takes_no_offence_at_what_it_has_not_seen() -> No
         ack = await producing.put(b"a")
         with pytest.raises(Refused) as refused:
             await commit(old, 1, Position(ack.seq + 1, low=ack.seq + 1))
-        assert refused.value.refusal.kind is Class.MOVED
+        assert refused.value.refusal.kind is ErrorCode.MOVED
         await commit(new, 1, Position(ack.seq + 1, low=ack.seq + 1))
 
 
@@ -309,7 +309,7 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
         refused = await (await Consuming(cluster, member).open()).subscribe(
             1, vcid=8, start=Start(form=StartForm.SEQ, value=earliest - 1)
         )
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         new = await cluster.node("n2")
         life = await cluster.assign(new)
         assert life.earliest == earliest
@@ -423,7 +423,7 @@ async def test_a_cursor_holds_the_log_for_as_long_as_it_may() -> None:
             1, vcid=9,
             start=Start(form=StartForm.POSITION, value=state.done.seq, low=state.done.low),
         )  # fmt: skip
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         await consuming.close()
 
 
@@ -439,12 +439,12 @@ async def test_read_points_cover_what_was_acknowledged_and_come_from_the_owner_a
         await cluster.assign(new)
         with pytest.raises(Refused) as refused:
             await member.endpoint.call(ask)
-        assert refused.value.refusal.kind is Class.MOVED
+        assert refused.value.refusal.kind is ErrorCode.MOVED
         assert (await new.endpoint.call(ask)).position > point
         new.site.on_metadata.is_away = True
         with pytest.raises(Refused) as refused:
             await new.endpoint.call(ask)
-        assert refused.value.refusal.kind in (Class.UNAVAILABLE, Class.UNKNOWN)
+        assert refused.value.refusal.kind in (ErrorCode.UNAVAILABLE, ErrorCode.UNKNOWN)
 
 
 @on_virtual_time
@@ -479,7 +479,7 @@ async def test_what_was_trimmed_from_under_a_transaction_is_not_passed_over_in_s
         consuming = await Consuming(cluster, member).open()
         asked = Start(form=StartForm.POSITION, value=done.seq, low=done.low)
         refused = await consuming.subscribe(1, start=asked)
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         again = Start(form=StartForm.SEQ, value=refused.refusal.earliest)
         await consuming.subscribe(2, start=again)
         assert await consuming.until(2, consumer=2) == [b"between", b"after"]
@@ -507,7 +507,7 @@ async def test_a_place_that_is_trimmed_while_it_is_looked_up_is_not_passed_over_
         monkeypatch.setattr(life.runs, "at", slow)
         consuming = await Consuming(cluster, member).open()
         refused = await consuming.subscribe(1, start=Start(form=StartForm.SEQ, value=acks[1].seq))
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         assert refused.refusal.earliest == acks[2].seq
         await consuming.close()
 
@@ -552,7 +552,7 @@ async def test_a_channel_that_began_above_the_trim_lost_nothing_to_it() -> None:
         await consuming.subscribe(1, vcid=8, start=Start(form=StartForm.SEQ, value=mine.seq))
         assert await consuming.until(1) == [b"mine"]
         refused = await consuming.subscribe(2, vcid=8, start=Start(form=StartForm.SEQ, value=0))
-        assert is_class(refused, Class.OUT_OF_RANGE)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         begin = Start(form=StartForm.SEQ, value=refused.refusal.earliest)
         await consuming.subscribe(3, vcid=8, start=begin)
         assert await consuming.until(1, consumer=3) == [b"mine"]

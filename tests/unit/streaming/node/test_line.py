@@ -10,9 +10,9 @@ import pytest
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.streaming.core.batch_meta import Create, Grant, Limit, Term
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.ticks import Ticks
-from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.testing.virtual import START_US, VirtualRuntime, on_virtual_time
 
 
@@ -41,7 +41,7 @@ class Story:
     def __init__(self) -> None:
         self.told: list[Any] = []
         self.writer = Writer()
-        self.line = Line(
+        self.line = Sequencer(
             self.writer,  # type: ignore[arg-type]
             VirtualRuntime(),
             Fold(),
@@ -101,13 +101,13 @@ async def test_the_first_failure_ends_it_and_each_is_answered_by_its_own_outcome
     await story.resolve(2, Fenced("f", outcome="unknown"))
     await story.resolve(3, Fenced("f", outcome="not_written"))
     assert story.told[2:] == [
-        OutcomeUnknown, ("a", Class.UNKNOWN), ("b", Class.UNKNOWN), ("c", Class.MOVED),
-        ("repeat", Class.UNKNOWN), ("refused", Class.MOVED),
+        OutcomeUnknown, ("a", ErrorCode.UNKNOWN), ("b", ErrorCode.UNKNOWN), ("c", ErrorCode.MOVED),
+        ("repeat", ErrorCode.UNKNOWN), ("refused", ErrorCode.MOVED),
     ]  # fmt: skip
     with pytest.raises(OutcomeUnknown):
         story.write("d")
     story.line.after_all(story.answer("late"))
-    assert story.told[-1] == ("late", Class.MOVED)
+    assert story.told[-1] == ("late", ErrorCode.MOVED)
 
 
 @on_virtual_time

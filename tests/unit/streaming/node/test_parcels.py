@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.read.outgoing_batches import Parcel, cost_of
+from woodpecker.streaming.node.read.outgoing_batches import OutgoingBatch, cost_of
 
 
 def test_every_credit_cuts_where_the_next_message_would_not_fit():
@@ -13,7 +13,7 @@ def test_every_credit_cuts_where_the_next_message_would_not_fit():
         properties=[(), ((b"name", b"value"),), ((b"a", b""), (b"b", b""))],
     )
     whole = cost_of(messages)
-    parcel = Parcel(
+    parcel = OutgoingBatch(
         seqs=range(3),
         indexes=(),
         ticks=range(3),

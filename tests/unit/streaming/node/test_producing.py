@@ -17,7 +17,7 @@ from tests.unit.streaming.node.kit import (
 )
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -60,7 +60,7 @@ async def test_a_repeat_is_answered_also_where_such_a_batch_is_not_taken_any_mor
         await producing.stream.send(first)
         assert await producing.ack() == one
         await producing.send(b"c", b"d")
-        assert is_class(await producing.answer(), Class.INVALID)
+        assert is_class(await producing.answer(), ErrorCode.INVALID)
 
 
 @on_virtual_time
@@ -71,10 +71,10 @@ async def test_a_refused_batch_makes_the_later_ones_gaps() -> None:
         await producing.send(b"b", vcid=99)
         await producing.send(b"c")
         await producing.send(b"d")
-        assert is_class(await producing.answer(), Class.GONE)
+        assert is_class(await producing.answer(), ErrorCode.GONE)
         for _ in range(2):
             refused = await producing.refusal()
-            assert (refused.refusal.kind, refused.refusal.expected) == (Class.GAP, 1)
+            assert (refused.refusal.kind, refused.refusal.expected) == (ErrorCode.GAP, 1)
         producing.sequence = 1
         assert (await producing.put(b"c")).sequence == 1
 
@@ -88,7 +88,7 @@ async def test_a_named_producer_fences_its_predecessor() -> None:
         assert new.attached.epoch > old.attached.epoch
         assert new.attached.next_sequence == 1
         await old.send(b"2")
-        assert is_class(await old.answer(), Class.STALE_PRODUCER)
+        assert is_class(await old.answer(), ErrorCode.STALE_PRODUCER)
         await new.put(b"3")
         again = await produce(cluster, member, "billing", epoch=new.attached.epoch)
         assert (again.attached.epoch, again.sequence) == (new.attached.epoch, 2)
@@ -128,13 +128,13 @@ async def test_what_is_wrong_with_a_batch_is_said() -> None:
         ]
         for payloads, fields in cases:
             await producing.send(*payloads, **fields)
-            assert is_class(await producing.answer(), Class.INVALID), fields
+            assert is_class(await producing.answer(), ErrorCode.INVALID), fields
             producing.sequence = 0
         batch = producing.batch([b"ok"])
         await producing.stream.send(
             frames.Batch(session=9, sequence=0, vcid=7, messages=batch.messages)
         )
-        assert is_class(await producing.answer(), Class.INVALID)
+        assert is_class(await producing.answer(), ErrorCode.INVALID)
         await producing.stream.send(batch)
         await producing.ack()
 
@@ -200,7 +200,7 @@ async def test_who_comes_to_the_wrong_place_is_told_where_to_look() -> None:
             )
             with pytest.raises(Refused) as refused:
                 await stream.receive()
-            assert refused.value.refusal.kind is Class.MOVED
+            assert refused.value.refusal.kind is ErrorCode.MOVED
 
 
 @on_virtual_time
@@ -212,7 +212,7 @@ async def test_a_deleted_channel_is_gone_for_its_producers_and_a_new_one_is_anot
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
         )
         await producing.send(b"b")
-        assert is_class(await producing.answer(), Class.GONE)
+        assert is_class(await producing.answer(), ErrorCode.GONE)
         await cluster.create(member, 8)
         producing.sequence = 1
         await producing.put(b"b", vcid=8)

@@ -6,7 +6,7 @@ import pytest
 from tests.unit.streaming.node.kit import LOG, P, one_node, produce, until
 
 from woodpecker.streaming import requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -43,4 +43,4 @@ async def test_a_replaced_owner_says_what_to_do_not_what_befell_its_writer() -> 
         )
         with pytest.raises(Refused) as told:
             await old.endpoint.call(order)
-        assert told.value.refusal.kind in {Class.MOVED, Class.UNKNOWN}
+        assert told.value.refusal.kind in {ErrorCode.MOVED, ErrorCode.UNKNOWN}

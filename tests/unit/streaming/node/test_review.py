@@ -22,7 +22,7 @@ from woodpecker.errors import NotWritten
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.records import CoordinatorRecord
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.read.consume_stream import Consumption
 from woodpecker.streaming.node.write.produce_stream import Production
@@ -35,7 +35,7 @@ async def test_a_number_that_no_reader_would_take_is_not_written() -> None:
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         await producing.send(b"a", txn_number=-5)
-        assert is_class(await producing.answer(), Class.INVALID)
+        assert is_class(await producing.answer(), ErrorCode.INVALID)
         producing.sequence = 0
         await producing.put(b"b")
         again = await cluster.node("n2")
@@ -64,7 +64,7 @@ async def test_a_control_record_that_no_reader_would_take_is_not_written(
             await member.endpoint.call(
                 requests.AppendControl(pchannel=P, term=cluster.term, **fields)  # type: ignore[arg-type]
             )
-        assert caught.value.refusal.kind is Class.INVALID
+        assert caught.value.refusal.kind is ErrorCode.INVALID
         producing = await produce(cluster, member)
         await producing.put(b"b")
         await cluster.assign(await cluster.node("n2"))
@@ -242,7 +242,7 @@ async def test_a_payload_that_the_log_does_not_take_ends_no_life() -> None:
                     payload=bytes((64 << 20) + 1),
                 )
             )
-        assert caught.value.refusal.kind is Class.INVALID
+        assert caught.value.refusal.kind is ErrorCode.INVALID
         assert member.life is life
         assert life.line.ended is None
 
@@ -267,7 +267,7 @@ async def test_an_abort_that_finds_no_room_is_not_tried_all_the_time(
         assert 10 <= tries <= 200
         await asyncio.sleep(1)
         await producing.send(b"b", txn_number=0)
-        assert is_class(await producing.answer(), Class.ABORTED)
+        assert is_class(await producing.answer(), ErrorCode.ABORTED)
 
 
 @on_virtual_time
@@ -309,12 +309,12 @@ async def test_consumers_are_counted_and_limited() -> None:
         for number in range(3):
             assert isinstance(await one.subscribe(number), frames.Started)
         refused = await one.subscribe(3)
-        assert is_class(refused, Class.INVALID), "this stream has its share"
+        assert is_class(refused, ErrorCode.INVALID), "this stream has its share"
         assert "another client" in refused.refusal.message
         two = await Consuming(cluster, member).open()
         for number in range(2):
             assert isinstance(await two.subscribe(number), frames.Started)
-        assert is_class(await two.subscribe(2), Class.LATER), "others may leave"
+        assert is_class(await two.subscribe(2), ErrorCode.LATER), "others may leave"
         await one.stream.send(frames.Unsubscribe(consumer=0))
         await until(lambda: member.life.consumers == 4)
         assert isinstance(await two.subscribe(3), frames.Started)
@@ -341,7 +341,7 @@ async def test_a_disk_without_room_is_told_until_there_is_some(
         with monkeypatch.context() as patch:
             patch.setattr(member.life.writer, "reserve", full)
             await producing.send(b"a")
-            assert is_class(await producing.answer(), Class.LATER)
+            assert is_class(await producing.answer(), ErrorCode.LATER)
             assert (owner.status.state, owner.status.reason) == (
                 "serving",
                 "no room for 5 bytes in /data/x: No space left on device",

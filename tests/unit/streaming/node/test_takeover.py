@@ -19,7 +19,7 @@ from tests.unit.streaming.node.kit import (
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import EndForm, Start, StartForm, Stop
 from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.testing.virtual import on_virtual_time
@@ -86,7 +86,7 @@ async def test_unanswered_batches_of_a_fenced_owner_are_unknown_or_unwritten_nev
         await cluster.assign(await cluster.node("n2"))
         await producing.send(b"1")
         answer = await producing.answer()
-        assert is_class(answer, Class.MOVED) or is_class(answer, Class.UNKNOWN), answer
+        assert is_class(answer, ErrorCode.MOVED) or is_class(answer, ErrorCode.UNKNOWN), answer
         assert isinstance(await producing.answer(), frames.Moved)
         assert isinstance(await producing.answer(), frames.Closed)
         assert await stored(cluster) == [b"0"]
@@ -103,9 +103,9 @@ async def test_a_release_answers_all_writes_a_close_record_and_a_checkpoint() ->
         await asyncio.sleep(0.005)
         await cluster.release(old)
         answers = [await producing.answer() for _ in range(12)]
-        assert all(isinstance(a, frames.Ack) or is_class(a, Class.MOVED) for a in answers[:10]), (
-            answers
-        )
+        assert all(
+            isinstance(a, frames.Ack) or is_class(a, ErrorCode.MOVED) for a in answers[:10]
+        ), answers
         assert isinstance(answers[10], frames.Moved)
         assert isinstance(answers[11], frames.Closed)
         acked = [b"%d" % a.sequence for a in answers if isinstance(a, frames.Ack)]
@@ -134,7 +134,7 @@ async def test_a_writer_that_ends_by_itself_is_opened_again_under_the_same_term(
         await thief.close()
         batch = await producing.send(b"1")
         answer = await producing.answer()
-        assert is_class(answer, Class.MOVED) or is_class(answer, Class.UNKNOWN)
+        assert is_class(answer, ErrorCode.MOVED) or is_class(answer, ErrorCode.UNKNOWN)
         await until(lambda: member.state != "serving")
         await asyncio.sleep(3)
         assert member.state == "closed", "the manifest shows another token: not ours any more"
@@ -150,7 +150,7 @@ async def test_after_a_store_outage_the_same_owner_serves_on() -> None:
         batch = await producing.send(b"1")
         await asyncio.sleep(40)
         answer = await producing.answer()
-        assert is_class(answer, Class.UNKNOWN) or is_class(answer, Class.MOVED), answer
+        assert is_class(answer, ErrorCode.UNKNOWN) or is_class(answer, ErrorCode.MOVED), answer
         member.site.on_objects.is_away = False
         await until(lambda: member.state == "serving", within_s=120)
         assert member.life.term == 1
@@ -179,7 +179,7 @@ async def test_orders_for_an_older_term_or_another_life_change_nothing() -> None
         ):
             with pytest.raises(Refused) as refused:
                 await member.endpoint.call(request)
-            assert refused.value.refusal.kind is Class.MOVED
+            assert refused.value.refusal.kind is ErrorCode.MOVED
         assert member.state == "serving"
 
 
@@ -282,7 +282,9 @@ async def test_a_replaced_owner_does_not_say_what_only_the_owner_knows() -> None
         named = await produce(cluster, new, "billing")
         await named.put(b"a", vcid=8)
         await producing.send(b"b", vcid=8)
-        assert is_class(await producing.answer(), Class.MOVED), "the channel is at the new owner"
+        assert is_class(await producing.answer(), ErrorCode.MOVED), (
+            "the channel is at the new owner"
+        )
         assert isinstance(await producing.answer(), frames.Moved)
         await until(lambda: old.state == "closed")
         await consuming.close()
@@ -315,7 +317,7 @@ async def test_a_replaced_owner_knows_neither_sessions_nor_tails() -> None:
             else:
                 later = Start(form=StartForm.TIME, value=new.life.line.clock_us)
                 answer = await consuming.subscribe(2, start=later)
-            assert is_class(answer, Class.MOVED), (case, answer)
+            assert is_class(answer, ErrorCode.MOVED), (case, answer)
             await consuming.close()
 
 
@@ -327,7 +329,7 @@ async def test_a_full_disk_refuses_for_now_and_ends_nothing() -> None:
         member.site.disk.is_full = True
         batches = [await producing.send(b"%d" % n) for n in range(1, 4)]
         kinds = [(await producing.refusal()).refusal.kind for _ in range(3)]
-        assert kinds == [Class.LATER, Class.GAP, Class.GAP]
+        assert kinds == [ErrorCode.LATER, ErrorCode.GAP, ErrorCode.GAP]
         member.site.disk.is_full = False
         for batch in batches:
             await producing.stream.send(batch)
@@ -349,7 +351,7 @@ async def test_a_writer_that_will_not_close_does_not_hold_up_the_next_owner() ->
         assert asyncio.get_running_loop().time() - at < 11
         with pytest.raises(Refused) as refused:  # cut: nobody knows what became of it
             await producing.answer()
-        assert refused.value.refusal.kind is Class.UNKNOWN
+        assert refused.value.refusal.kind is ErrorCode.UNKNOWN
         new = await cluster.node("n2")
         await cluster.assign(new)
         member.site.disk.let_go()

@@ -16,7 +16,7 @@ from tests.unit.streaming.node.kit import (
 )
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -85,7 +85,7 @@ async def test_nobody_keeps_it_alive() -> None:
         assert (await describe(member, producing, 1)).state == "open"
         await producing.send(b"3", txn_number=0, commit=True)
         refused = await producing.refusal()
-        assert (refused.refusal.kind, bool(refused.refusal.reason)) == (Class.ABORTED, True)
+        assert (refused.refusal.kind, bool(refused.refusal.reason)) == (ErrorCode.ABORTED, True)
         producing.sequence -= 1
         await producing.put(b"4", txn_number=1, commit=True)
         await asyncio.sleep(20)
@@ -143,7 +143,7 @@ async def test_open_ones_survive_a_new_owner_and_get_their_time_anew() -> None:
         await live.close()
         with pytest.raises(Refused) as refused:
             await describe(member, producing, 0)
-        assert refused.value.refusal.kind is Class.MOVED, "a replaced owner does not guess"
+        assert refused.value.refusal.kind is ErrorCode.MOVED, "a replaced owner does not guess"
 
 
 @on_virtual_time
@@ -171,10 +171,10 @@ async def test_limits_of_transactions() -> None:
         await producing.put(b"1", txn_number=0, begin=True)
         await producing.put(b"1", txn_number=1, begin=True)
         await producing.send(b"1", txn_number=2, begin=True)
-        assert is_class(await producing.answer(), Class.INVALID)
+        assert is_class(await producing.answer(), ErrorCode.INVALID)
         producing.sequence -= 1
         await producing.send(b"2", b"3", b"4", txn_number=0)
-        assert is_class(await producing.answer(), Class.INVALID)
+        assert is_class(await producing.answer(), ErrorCode.INVALID)
         producing.sequence -= 1
         await producing.put(b"2", b"3", txn_number=0, commit=True)
         await producing.put(txn_number=1, abort=True)

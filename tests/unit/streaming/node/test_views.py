@@ -19,9 +19,9 @@ from tests.unit.streaming.node.kit import (
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
-from woodpecker.streaming.node.read.log_batch import Piece, pieces_of
+from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.outgoing_batches import parcel_of
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -31,7 +31,7 @@ Seen = tuple[int, int, int, bytes, bytes, str]
 
 async def reference(cluster: Cluster, vcid: int, where: Where = ANYTHING) -> list[Seen]:
     """The channel, straight out of the log."""
-    assembly: Assembly[Piece] = Assembly(
+    assembly: Assembly[LogBatch] = Assembly(
         vcid, start=Position(0), read_from=0, assembly_bytes=1 << 40
     )
     found: list[Seen] = []
@@ -196,5 +196,5 @@ async def test_a_channel_deleted_and_trimmed_under_its_readers() -> None:
         slow.gives_credit = True
         await slow.stream.send(frames.Credit(consumer=1, size_bytes=400))
         refused = await slow.wait_for(lambda f: isinstance(f, frames.ConsumerRefused))
-        assert refused.refusal.kind is Class.GONE
+        assert refused.refusal.kind is ErrorCode.GONE
         await slow.close()

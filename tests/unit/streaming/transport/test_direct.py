@@ -12,7 +12,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import direct, direct_port
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import HEADER
@@ -129,12 +129,12 @@ async def test_a_lost_connection_cuts_the_stream_on_both_sides():
     async with opened() as (_, service, stream):
         await until_direct(stream)
         stream._route._direct.abort()
-        assert (await refused(stream.receive())).refusal.kind is Class.UNKNOWN
-        assert (await service.ends.get()).refusal.kind is Class.UNKNOWN
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.UNKNOWN
+        assert (await service.ends.get()).refusal.kind is ErrorCode.UNKNOWN
 
 
 @pytest.mark.parametrize(
-    ("sent", "kind"), [(b"\xff" * 4, Class.UNKNOWN), (b"\0\0\0\1\xff", Class.INVALID)]
+    ("sent", "kind"), [(b"\xff" * 4, ErrorCode.UNKNOWN), (b"\0\0\0\1\xff", ErrorCode.INVALID)]
 )
 async def test_what_is_no_frame_ends_the_stream(sent, kind):
     async with opened() as (_, _, stream):

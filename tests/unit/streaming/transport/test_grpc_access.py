@@ -18,7 +18,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import requests
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 from woodpecker.streaming.transport.grpc_server import GrpcServer
@@ -73,13 +73,13 @@ def files(tmp_path_factory):
 async def test_without_the_secret_nothing_is_answered():
     async with served(SECRET) as address:
         assert await outcome(address, SECRET) is None
-        assert await outcome(address) is Class.DENIED
-        assert await outcome(address, Access(secret=b"another")) is Class.DENIED
+        assert await outcome(address) is ErrorCode.DENIED
+        assert await outcome(address, Access(secret=b"another")) is ErrorCode.DENIED
 
         async def discover(endpoint):
             await endpoint.discover().receive()
 
-        assert await outcome(address, work=discover) is Class.DENIED
+        assert await outcome(address, work=discover) is ErrorCode.DENIED
 
 
 async def test_a_secret_that_nobody_asked_for_does_no_harm():
@@ -107,7 +107,7 @@ async def test_with_a_ca_the_server_asks_for_certificates(files):
     )
     async with served(both) as address:
         assert await outcome(address, both) is None
-        assert await outcome(address, Access(tls_ca=files.ca_file)) is Class.DENIED
+        assert await outcome(address, Access(tls_ca=files.ca_file)) is ErrorCode.DENIED
         with pytest.raises(Refused, match="asks for a certificate of the client: give tls_cert"):
             await call(address, Access(tls_ca=files.ca_file))
 
@@ -123,7 +123,7 @@ async def test_a_server_may_ask_for_no_certificates(files):
     async with served(tls) as address:
         assert await outcome(address, tls) is None
         assert await outcome(address, Access(tls_ca=files.ca_file, secret=b"known")) is None
-        assert await outcome(address, Access(tls_ca=files.ca_file)) is Class.DENIED
+        assert await outcome(address, Access(tls_ca=files.ca_file)) is ErrorCode.DENIED
 
 
 async def test_an_address_in_use_is_told():
@@ -169,7 +169,7 @@ async def why(address) -> str:
     try:
         with pytest.raises(Refused) as caught:
             await dialer.endpoint(address).call(requests.AddPchannels(count=1), timeout_ms=5000)
-        assert caught.value.refusal.kind is Class.UNAVAILABLE
+        assert caught.value.refusal.kind is ErrorCode.UNAVAILABLE
         return str(caught.value)
     finally:
         await dialer.close()
@@ -191,7 +191,7 @@ async def test_who_has_no_secret_is_told_how_to_give_it():
 async def test_a_refusal_that_nobody_waits_for_any_more_is_no_noise():
     noise: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: noise.append(context))
-    refusal = Refusal(kind=Class.LATER, message="a test says so")
+    refusal = Refusal(kind=ErrorCode.LATER, message="a test says so")
     go_on = asyncio.Event()
     service = Service(reply=Refused(refusal), wait=go_on)
     server = GrpcServer("127.0.0.1:0", SystemRuntime())

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport.grpc_bounds import VALUES_MAX, Parser, check_values, inner_of
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 from woodpecker.streaming.transport.grpc_server import GrpcServer
@@ -83,7 +83,7 @@ def test_millions_of_empty_payloads_are_refused_before_they_cost_anything() -> N
         check_values(data, INNER, 100_000)
     _, most_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert caught.value.refusal.kind is Class.INVALID
+    assert caught.value.refusal.kind is ErrorCode.INVALID
     assert most_bytes < 100_000
 
 

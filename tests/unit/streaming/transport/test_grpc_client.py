@@ -9,7 +9,7 @@ import pytest
 
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import grpc_client
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 
@@ -32,7 +32,7 @@ async def dialer():
     await found.close()
 
 
-async def kind_of(work) -> Class:
+async def kind_of(work) -> ErrorCode:
     with pytest.raises(Refused) as caught:
         async with asyncio.timeout(10):
             await work
@@ -41,7 +41,7 @@ async def kind_of(work) -> Class:
 
 async def test_a_call_was_surely_not_sent(silent, dialer) -> None:
     call = dialer.endpoint(silent).call(ADD, timeout_ms=200)
-    assert await kind_of(call) is Class.UNAVAILABLE
+    assert await kind_of(call) is ErrorCode.UNAVAILABLE
 
 
 @pytest.mark.integration
@@ -51,8 +51,8 @@ async def test_a_dialer_that_is_closed_ends_who_waits_for_a_connection(silent, d
     waiting = asyncio.ensure_future(stream.receive())
     await asyncio.sleep(0.1)
     await dialer.close()
-    assert await kind_of(call) is Class.UNAVAILABLE
-    assert await kind_of(waiting) is Class.UNKNOWN
+    assert await kind_of(call) is ErrorCode.UNAVAILABLE
+    assert await kind_of(waiting) is ErrorCode.UNKNOWN
 
 
 @pytest.mark.parametrize("turns", [0, 1, 2, 3, 8])
@@ -79,14 +79,14 @@ async def test_who_gives_up_is_cancelled_and_nobody_else(silent, dialer) -> None
 async def test_a_frame_that_cannot_be_sent_ends_its_stream_with_the_reason(silent, dialer) -> None:
     stream = dialer.endpoint(silent).discover()
     await stream.send(frames.DiscoverHello(client="\udcff"))
-    assert await kind_of(stream.receive()) is Class.INVALID
+    assert await kind_of(stream.receive()) is ErrorCode.INVALID
 
 
 async def test_an_address_that_grpc_cannot_use_is_told_at_once(dialer) -> None:
     with pytest.raises(Refused, match=r"not valid.*nothing was sent") as caught:
         async with asyncio.timeout(5):
             await dialer.endpoint("ipv4:1.2:3").call(ADD)
-    assert caught.value.refusal.kind is Class.UNAVAILABLE
+    assert caught.value.refusal.kind is ErrorCode.UNAVAILABLE
 
 
 async def test_who_is_answered_without_a_connection_looks_again_after_a_pause(
@@ -101,6 +101,6 @@ async def test_who_is_answered_without_a_connection_looks_again_after_a_pause(
 
     monkeypatch.setattr(grpc_client, "_why_not", answered)
     assert await kind_of(dialer.endpoint("127.0.0.1:1").call(ADD, timeout_ms=500)) is (
-        Class.UNAVAILABLE
+        ErrorCode.UNAVAILABLE
     )
     assert 1 <= len(probes) <= 20

@@ -9,7 +9,7 @@ from importlib import resources
 import pytest
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.refusals import Class, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.ports import ASSIGNMENT_REQUESTS, HANDLER_REQUESTS, MANAGER_REQUESTS
 from woodpecker.streaming.transport import grpc_frames
 from woodpecker.streaming.transport.grpc_frames import (
@@ -96,7 +96,7 @@ def test_a_frame_of_a_newer_version_is_ignored_unless_it_is_required():
     message.required = True
     with pytest.raises(Refused) as caught:
         PRODUCE.up.decode(message)
-    assert caught.value.refusal.kind is Class.INVALID
+    assert caught.value.refusal.kind is ErrorCode.INVALID
 
 
 def test_a_field_of_a_newer_version_is_ignored():
@@ -109,7 +109,7 @@ def test_what_is_missing_is_refused():
     message = handler_pb2.ConsumeUp(subscribe=handler_pb2.Subscribe(consumer=1, vcid=2))
     with pytest.raises(Refused, match="start") as caught:
         CONSUME.up.decode(message)
-    assert caught.value.refusal.kind is Class.INVALID
+    assert caught.value.refusal.kind is ErrorCode.INVALID
 
 
 def test_a_start_without_a_form_is_refused():
@@ -141,10 +141,10 @@ def test_columns_that_do_not_fit_are_refused(columns):
     batch = handler_pb2.Batch(messages=values_pb2.Messages(**columns))
     with pytest.raises(Refused) as caught:
         PRODUCE.up.decode(handler_pb2.ProduceUp(batch=batch))
-    assert caught.value.refusal.kind is Class.INVALID
+    assert caught.value.refusal.kind is ErrorCode.INVALID
 
 
 def test_a_class_of_refusal_of_a_newer_version_means_unknown():
     data = values_pb2.Refusal(message="m").SerializeToString() + b"\x08\x63"
-    assert decode_refusal(data).kind is Class.UNKNOWN
+    assert decode_refusal(data).kind is ErrorCode.UNKNOWN
     assert decode_refusal(encode_refusal(samples.REFUSAL)) == samples.REFUSAL

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field, replace
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.access import Right
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
-from woodpecker.streaming.node.channel_authorizer import Visitor
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.consumer import Consumer
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
@@ -49,10 +49,12 @@ class _Place:
 class Consumption:
     """One Consume stream on the life that serves it."""
 
-    def __init__(self, life: Life, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
+    def __init__(
+        self, life: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
+    ) -> None:
         self._life = life
         self._stream = stream
-        self._visitor = Visitor(life.tools.guard)
+        self._visitor = ChannelAuthorizer(life.tools.guard)
         self._outbox: Outbox[frames.ConsumeDown] = Outbox(stream)
         self._places: dict[int, _Place] = {}
         self._credit_bytes = 0  # of all of them
@@ -167,22 +169,22 @@ class Consumption:
             return refusal
         if wish.consumer in self._places:
             text = f"consumer {wish.consumer} is there already: take another number"
-            return Refusal(kind=Class.INVALID, message=text)
+            return Refusal(kind=ErrorCode.INVALID, message=text)
         if wish.credit_bytes <= 0:
             text = (
                 f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes lets nothing pass"
             )
-            return Refusal(kind=Class.INVALID, message=text)
+            return Refusal(kind=ErrorCode.INVALID, message=text)
         settings, here = self._life.settings, self._life.consumers
         if len(self._places) >= settings.consumers_per_stream:
             text = (
                 f"{len(self._places)} consumers are on this stream, no more are taken: end some, or open "
                 "another client"
             )
-            return Refusal(kind=Class.INVALID, message=text)
+            return Refusal(kind=ErrorCode.INVALID, message=text)
         if here >= settings.consumers_per_pchannel:
             text = f"{self._life.name} has {here} consumers, no more are taken now; come again"
-            return Refusal(kind=Class.LATER, message=text, after_ms=FULL_MS)
+            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=FULL_MS)
         return None
 
     async def _begin(self, place: _Place) -> None:
@@ -201,7 +203,7 @@ class Consumption:
         except Exception as error:  # noqa: BLE001  the client is told, the log says why
             _log.exception("a consumer of %s could not begin", life.name)
             text = f"it could not begin, for an internal error: {error!r}"
-            self._refuse(place, Refusal(kind=Class.UNKNOWN, message=text))
+            self._refuse(place, Refusal(kind=ErrorCode.UNKNOWN, message=text))
             return
         if self._places.get(wish.consumer) is not place:
             return

@@ -21,12 +21,12 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.core.assembly import Assembly, Delivery
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.core.filters import matches
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.node.outbox import Outbox
-from woodpecker.streaming.node.read.log_batch import Ephemeral, Piece
-from woodpecker.streaming.node.read.outgoing_batches import Parcel, cost_of, parcel_of
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.outgoing_batches import OutgoingBatch, cost_of, parcel_of
 from woodpecker.streaming.node.read.starts import Begin
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
@@ -63,7 +63,7 @@ class Consumer:
         self._stop = _stop_of(wish.stop, serving)
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
-        self._assembly: Assembly[Piece] = Assembly(
+        self._assembly: Assembly[LogBatch] = Assembly(
             wish.vcid,
             start=begin.position,
             read_from=begin.read_from,
@@ -72,7 +72,7 @@ class Consumer:
         self._last_tick = -1  # of the newest batch taken in
         self._slot: int | None = None  # the next one to look at, while in the buffer
         self._is_at_tail = False
-        self._held: Parcel | None = None  # waits for credit
+        self._held: OutgoingBatch | None = None  # waits for credit
         self._is_completing = False  # what was taken in last is still being read again
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
@@ -85,7 +85,7 @@ class Consumer:
         """Begin: attach, or read the log."""
         self._attach_or_read()
 
-    def show(self, slot: Slot[Piece | Ephemeral]) -> None:
+    def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Something of this channel, or of all, was acknowledged. The hot path."""
         if not self._is_at_tail:
             return
@@ -210,12 +210,12 @@ class Consumer:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._turn)
 
-    def _concerns(self, slot: Slot[Piece | Ephemeral]) -> bool:
+    def _concerns(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
         if slot.vcid == self.vcid:
             return True
         return slot.facts is not None and isinstance(slot.facts.column.body, Grant)
 
-    def _take_slot(self, slot: Slot[Piece | Ephemeral]) -> None:
+    def _take_slot(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         content = slot.content
         if isinstance(content, Ephemeral):
             self._take_ephemeral(content)
@@ -224,7 +224,7 @@ class Consumer:
 
     # --- taking in and sending ---
 
-    def _take(self, piece: Piece) -> None:
+    def _take(self, piece: LogBatch) -> None:
         """The next batch. What it makes deliverable goes out, or is held."""
         try:
             delivery = self._feed(piece)
@@ -239,7 +239,7 @@ class Consumer:
             return
         self._after_taking()
 
-    def _feed(self, piece: Piece) -> Delivery[Piece] | None:
+    def _feed(self, piece: LogBatch) -> Delivery[LogBatch] | None:
         self._assembly.pass_over(piece.facts.seq)
         delivery = self._assembly.feed(piece.facts, piece)
         self._last_tick = piece.facts.last_tick
@@ -253,7 +253,7 @@ class Consumer:
             self.end(frames.ConsumerEnded(consumer=self.number, position=position))
         elif self._assembly.is_gone:
             text = f"channel {self.vcid} was deleted; all that was in it has been delivered"
-            self.refuse(Refusal(kind=Class.GONE, message=text))
+            self.refuse(Refusal(kind=ErrorCode.GONE, message=text))
 
     def _is_past(self, position: Position, tick: int) -> bool:
         match self._stop.form:
@@ -263,7 +263,7 @@ class Consumer:
                 return tick >= self._stop.value - 1
         return False
 
-    def _deliver(self, delivery: Delivery[Piece]) -> None:
+    def _deliver(self, delivery: Delivery[LogBatch]) -> None:
         self._held = parcel_of(delivery, self._where, self._stop, unpacks=self._unpacks)
         self._send_held()
 
@@ -280,7 +280,7 @@ class Consumer:
         ):
             return
         count = len(messages)
-        parcel = Parcel(
+        parcel = OutgoingBatch(
             seqs=[ephemeral.seq] * count,
             indexes=(),
             ticks=[ephemeral.tick] * count,
@@ -309,7 +309,7 @@ class Consumer:
             return not self.is_ended
         return False
 
-    def _put(self, parcel: Parcel) -> None:
+    def _put(self, parcel: OutgoingBatch) -> None:
         self._credit -= parcel.cost_bytes
         self.sent += parcel.count
         self._serving.counts.delivered(parcel.count)
@@ -317,7 +317,7 @@ class Consumer:
 
     # --- reading the log ---
 
-    def _read_log(self, delivery: Delivery[Piece] | None) -> None:
+    def _read_log(self, delivery: Delivery[LogBatch] | None) -> None:
         """A task reads the log: first what of ``delivery`` is not held, then on until it can attach."""
         self._is_at_tail = False
         self._serving.count_reading(1)
@@ -325,7 +325,7 @@ class Consumer:
             self._reading(delivery), f"consumer {self.vcid} reads {self._serving.name}"
         )
 
-    async def _reading(self, delivery: Delivery[Piece] | None) -> None:
+    async def _reading(self, delivery: Delivery[LogBatch] | None) -> None:
         try:
             if delivery is not None:
                 await self._complete(delivery)
@@ -354,7 +354,7 @@ class Consumer:
             self._serving.count_reading(-1)
         self._turn()
 
-    async def _take_read(self, piece: Piece) -> bool:
+    async def _take_read(self, piece: LogBatch) -> bool:
         """Take in a batch that was read; whether to go on."""
         facts = piece.facts
         if facts.column.vcid != self.vcid and not isinstance(facts.column.body, Grant):
@@ -380,7 +380,7 @@ class Consumer:
         self._wake.clear()
         await self._wake.wait()
 
-    async def _complete(self, delivery: Delivery[Piece]) -> None:
+    async def _complete(self, delivery: Delivery[LogBatch]) -> None:
         """Deliver it, with what was not held read again; nobody is told meanwhile that it was [C31]."""
         self._is_completing = True
         pieces = []

@@ -12,7 +12,7 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.fold import Vchannel
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
 from woodpecker.streaming.node.serving import Serving
@@ -55,12 +55,12 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
     await channel_of(serving, request.vcid)
     if len(request.ranges) > serving.settings.cursor_ranges:
         text = f"{len(request.ranges)} ranges; allowed are {serving.settings.cursor_ranges}"
-        raise Refused(Refusal(kind=Class.INVALID, message=text))
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     if request.done.seq > serving.line.acked:
         await serving.prove()  # a replaced owner knows less than was delivered
     if not 0 <= request.done.seq <= serving.line.acked or request.done.low > request.done.seq:
         text = f"{request.done} is no place in this log, which ends at {serving.line.acked}"
-        raise Refused(Refusal(kind=Class.INVALID, message=text))
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     for _ in range(TRIES):
         cursor = await _find(serving.log, request)
         found = _record_of(cursor)
@@ -94,7 +94,7 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     try:
         await (await _find(serving.log, request)).delete()
     except Refused as error:
-        if error.refusal.kind is not Class.NOT_FOUND:
+        if error.refusal.kind is not ErrorCode.NOT_FOUND:
             raise
     return requests.Done()
 
@@ -111,7 +111,7 @@ async def _find(log: Log, request: _Named) -> Cursor:
         return await log.cursor(_name(request.vcid, request.cursor), create=False)
     except NotFound as error:
         text = f"channel {request.vcid} has no subscription {request.cursor!r}"
-        raise Refused(Refusal(kind=Class.NOT_FOUND, message=text)) from error
+        raise Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text)) from error
 
 
 async def _write(cursor: Cursor, wanted: CursorRecord) -> bool:
@@ -142,7 +142,7 @@ def vcid_of(cursor: Cursor) -> int | None:
 
 def _contended(name: str) -> Refused:
     text = f"subscription {name!r} is being changed by others all the time; try again"
-    return Refused(Refusal(kind=Class.LATER, message=text, after_ms=100))
+    return Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=100))
 
 
 def _state(request: _Named, record: CursorRecord) -> requests.CursorState:

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from woodpecker import Batch
 from woodpecker.streaming.codec.column import decode_column, split_headers
-from woodpecker.streaming.core.batch_meta import Broadcast, Data, Facts, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 
@@ -17,7 +17,7 @@ ENTRY_OVERHEAD_BYTES = 64  # what an entry costs besides its bytes, about
 PAIR_OVERHEAD_BYTES = 16  # and a property
 
 
-class Piece:
+class LogBatch:
     """A batch; of one that was read, messages are taken apart when first asked for, once for all readers.
 
     Attributes:
@@ -28,17 +28,21 @@ class Piece:
     __slots__ = ("_batch", "_messages", "facts", "size_bytes")
 
     def __init__(
-        self, facts: Facts, size_bytes: int, messages: Messages | None, batch: Batch | None = None
+        self,
+        facts: BatchMeta,
+        size_bytes: int,
+        messages: Messages | None,
+        batch: Batch | None = None,
     ) -> None:
         self.facts = facts
         self.size_bytes = size_bytes
         self._messages = messages
         self._batch = batch
 
-    def at_offset(self, offset: int) -> Piece:
+    def at_offset(self, offset: int) -> LogBatch:
         """The same with an offset: it is from before offsets were counted."""
         column = structs.replace(self.facts.column, offset=offset)
-        return Piece(structs.replace(self.facts, column=column), self.size_bytes, self.messages)
+        return LogBatch(structs.replace(self.facts, column=column), self.size_bytes, self.messages)
 
     @property
     def messages(self) -> Messages:
@@ -61,7 +65,7 @@ class Ephemeral:
     size_bytes: int
 
 
-def pieces_of(batch: Batch, name: str) -> Iterator[Piece]:
+def pieces_of(batch: Batch, name: str) -> Iterator[LogBatch]:
     """The log batches that reach into ``batch``; the first one may have begun before it.
 
     Raises: Corrupt; InvalidRequest: written by a newer version, and not to be passed over.
@@ -70,16 +74,16 @@ def pieces_of(batch: Batch, name: str) -> Iterator[Piece]:
     for column in batch.columns:
         at = max(column.first_seq - batch.first_seq, 0)
         missed = batch.first_seq + at - column.first_seq
-        facts = Facts(
+        facts = BatchMeta(
             seq=column.first_seq,
             count=column.count,
             tick=ticks[at] - missed,
             column=decode_column(column.data, where=f"log {name!r} seq {column.first_seq}"),
         )
-        yield Piece(facts, size_of_facts(facts), None, batch)
+        yield LogBatch(facts, size_of_facts(facts), None, batch)
 
 
-def size_of_facts(facts: Facts) -> int:
+def size_of_facts(facts: BatchMeta) -> int:
     """About what a batch takes, without a look at its payloads."""
     body = facts.column.body
     return facts.count * ENTRY_OVERHEAD_BYTES + (
@@ -100,7 +104,7 @@ def size_of_pairs(pairs: Properties) -> int:
     return sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
 
 
-def _messages_of(batch: Batch, facts: Facts) -> Messages:
+def _messages_of(batch: Batch, facts: BatchMeta) -> Messages:
     at = facts.seq - batch.first_seq
     payloads = batch.payloads[at : at + facts.count]
     type_ = type_of(facts)
@@ -120,7 +124,7 @@ def _messages_of(batch: Batch, facts: Facts) -> Messages:
     )
 
 
-def type_of(facts: Facts) -> str:
+def type_of(facts: BatchMeta) -> str:
     """The type of all messages of the batch that do not name their own."""
     body = facts.column.body
     return body.type if isinstance(body, Data | Broadcast) else ""

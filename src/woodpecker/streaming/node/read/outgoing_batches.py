@@ -21,14 +21,14 @@ from woodpecker.streaming.core.values import ANYTHING, EndForm, Properties, Stop
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.node.read.log_batch import (
     ENTRY_OVERHEAD_BYTES,
-    Piece,
+    LogBatch,
     size_of,
     size_of_pairs,
 )
 from woodpecker.streaming.unpacking import unpacked
 
 
-class Parcel(Struct, frozen=True, kw_only=True):
+class OutgoingBatch(Struct, frozen=True, kw_only=True):
     """Messages on their way to one consumer, in columns. ``packed``: so many, in one batch of Kafka; 0: it is none."""
 
     seqs: Sequence[int]
@@ -61,7 +61,7 @@ class Parcel(Struct, frozen=True, kw_only=True):
             packed=bool(self.packed),
         )
 
-    def split(self, credit_bytes: int) -> tuple[Parcel | None, Parcel | None]:
+    def split(self, credit_bytes: int) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
         """What fits in ``credit_bytes``, and the rest."""
         if self.cost_bytes <= credit_bytes:
             return self, None
@@ -69,13 +69,15 @@ class Parcel(Struct, frozen=True, kw_only=True):
         fitting = bisect_right(costs, credit_bytes, lo=1) - 1
         return self.divide(fitting, costs[fitting])
 
-    def first(self) -> tuple[Parcel, Parcel | None]:
+    def first(self) -> tuple[OutgoingBatch, OutgoingBatch | None]:
         """Its first message, whatever it costs, and the rest."""
         head, rest = self.divide(1, next(_costs(self.messages)))
         assert head is not None
         return head, rest
 
-    def divide(self, count: int, cost_bytes: int) -> tuple[Parcel | None, Parcel | None]:
+    def divide(
+        self, count: int, cost_bytes: int
+    ) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
         """The first ``count`` messages, which cost ``cost_bytes``, and the rest."""
         if count == 0:
             return None, self
@@ -99,8 +101,8 @@ class Parcel(Struct, frozen=True, kw_only=True):
 
 
 def parcel_of(
-    delivery: Delivery[Piece], where: Where, stop: Stop, *, unpacks: bool = False
-) -> Parcel | None:
+    delivery: Delivery[LogBatch], where: Where, stop: Stop, *, unpacks: bool = False
+) -> OutgoingBatch | None:
     """What of a delivery goes out; all of its pieces have content. None: nothing. Raises: Corrupt.
 
     ``unpacks``: the client takes batches of Kafka as they are, where nothing must be chosen.
@@ -133,12 +135,12 @@ def parcel_of(
     )
 
 
-def _packed(delivery: Delivery[Piece]) -> Parcel | None:
+def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
     """A record batch as it lies in the log; None: it is none."""
     (piece, *_) = delivery.pieces
     if not isinstance(piece.facts.column.body, Records) or piece.content is None:
         return None
-    return Parcel(
+    return OutgoingBatch(
         seqs=[delivery.seq],
         indexes=(),
         ticks=[delivery.tick],
@@ -165,7 +167,7 @@ def _costs(messages: Messages) -> Iterator[int]:
     return costs
 
 
-def whole_of(delivery: Delivery[Piece]) -> Parcel:
+def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     """All of a delivery, unfiltered."""
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
     if isinstance(delivery.pieces[0].facts.column.body, Records):
@@ -180,7 +182,7 @@ def whole_of(delivery: Delivery[Piece]) -> Parcel:
         cost_bytes = cost_of(messages)
     count, is_txn = len(messages), delivery.is_txn
     seq, tick = delivery.seq, delivery.tick
-    return Parcel(
+    return OutgoingBatch(
         seqs=[seq] * count if is_txn else range(seq, seq + count),
         indexes=range(count) if is_txn and count > 1 else (),
         ticks=[tick] * count if is_txn else range(tick, tick + count),
@@ -191,7 +193,7 @@ def whole_of(delivery: Delivery[Piece]) -> Parcel:
     )
 
 
-def _end(parcel: Parcel, stop: Stop) -> int:
+def _end(parcel: OutgoingBatch, stop: Stop) -> int:
     """How many of the messages lie before the end bound."""
     count = len(parcel.seqs)
     match stop.form:

@@ -18,7 +18,7 @@ from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
-from woodpecker.streaming.node.read.log_batch import Piece, pieces_of
+from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.tail import TailBudget
 
 RUN_BYTES = 2 << 20
@@ -35,12 +35,12 @@ class Run:
 
     first: int
     end: int
-    pieces: Sequence[Piece]
+    pieces: Sequence[LogBatch]
     size_bytes: int  # what it costs to hold
     content_bytes: int = 0
-    by_vcid: dict[int, list[Piece]] = field(default_factory=dict)  # once somebody asked
+    by_vcid: dict[int, list[LogBatch]] = field(default_factory=dict)  # once somebody asked
 
-    def of(self, vcid: int, seq: int) -> Sequence[Piece]:
+    def of(self, vcid: int, seq: int) -> Sequence[LogBatch]:
         """Those of one channel that begin at ``seq`` or above."""
         if not self.by_vcid:
             for piece in self.pieces:
@@ -49,7 +49,7 @@ class Run:
         at = bisect_left(own, seq, key=lambda piece: piece.facts.seq)
         return own[at:] if at else own
 
-    def holding(self, seq: int) -> Piece:
+    def holding(self, seq: int) -> LogBatch:
         """The batch that holds ``seq``. Raises: Corrupt: somebody else wrote into this log."""
         at = bisect_right(self.pieces, seq, key=lambda piece: piece.facts.seq) - 1
         if at < 0 or seq >= self.pieces[at].facts.end:
@@ -57,7 +57,7 @@ class Run:
             raise Corrupt(f"{where} belongs to no batch of the streaming service", where=where)
         return self.pieces[at]
 
-    def since(self, seq: int) -> Sequence[Piece]:
+    def since(self, seq: int) -> Sequence[LogBatch]:
         """Those that begin at ``seq`` or above."""
         at = bisect_left(self.pieces, seq, key=lambda piece: piece.facts.seq)
         return self.pieces[at:] if at else self.pieces
@@ -183,7 +183,7 @@ class Runs:
 
     async def _read(self, seq: int, visible: int) -> Run:
         reader = self._readers.pop(seq, None) or self._log.read_batches(seq, follow=True)
-        pieces: list[Piece] = []
+        pieces: list[LogBatch] = []
         end, size = seq, 0
         try:
             while end < visible and size < RUN_BYTES:

@@ -13,7 +13,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.assembly import read_from
 from woodpecker.streaming.core.fold import Vchannel
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.serving import Serving
@@ -58,7 +58,7 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
             text += "begin at it or before, or at 'latest'"
-            raise Refused(Refusal(kind=Class.OUT_OF_RANGE, message=text))
+            raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
     if position.seq == acked:
         low = place.line.low
     elif position.seq < earliest:
@@ -82,7 +82,7 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
     """Nothing is left of what begins at ``seq``."""
     text = f"channel {channel.name!r}: what begins at seq {seq} was trimmed; the earliest is {earliest}"
-    return Refusal(kind=Class.OUT_OF_RANGE, message=text, earliest=earliest)
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
 
 
 async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest: int) -> Position:

@@ -11,9 +11,9 @@ from typing import Protocol
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
 from woodpecker.streaming.core.tail_buffer import Slot, TailBuffer
-from woodpecker.streaming.node.read.log_batch import Ephemeral, Piece
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
-Content = Piece | Ephemeral
+Content = LogBatch | Ephemeral
 EVICT_SHARE = 16  # this part of the budget is freed at once, so that not every batch looks for room
 
 
@@ -96,7 +96,7 @@ class Tail:
         """Of all that is held."""
         return self._buffer.size_bytes
 
-    def append(self, piece: Piece) -> Slot[Content]:
+    def append(self, piece: LogBatch) -> Slot[Content]:
         """The next acknowledged batch; its slot."""
         self._buffer.append(piece.facts, piece, piece.size_bytes)
         slot = self._newest()

@@ -6,40 +6,40 @@ from typing import Protocol
 
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.core.tail_buffer import Slot
-from woodpecker.streaming.node.read.log_batch import Ephemeral, Piece
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 
-class Spectator(Protocol):
+class TailListener(Protocol):
     """Who is shown what is acknowledged in a channel."""
 
     vcid: int
     wants_ticks: bool
 
-    def show(self, slot: Slot[Piece | Ephemeral]) -> None:
+    def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """It was acknowledged."""
 
 
-class Audience:
+class TailListeners:
     """Consumers of one pchannel. A batch costs those of its channel, whoever else is here."""
 
     def __init__(self) -> None:
-        self._by_vcid: dict[int, dict[int, Spectator]] = {}
+        self._by_vcid: dict[int, dict[int, TailListener]] = {}
         self._joined = 0
 
-    def join(self, consumer: Spectator) -> int:
+    def join(self, consumer: TailListener) -> int:
         """From now on it is shown what comes. Returns: its number, to leave with."""
         self._joined += 1
         self._by_vcid.setdefault(consumer.vcid, {})[self._joined] = consumer
         return self._joined
 
-    def leave(self, consumer: Spectator, number: int) -> None:
+    def leave(self, consumer: TailListener, number: int) -> None:
         """No longer."""
         there = self._by_vcid.get(consumer.vcid, {})
         there.pop(number, None)
         if not there:
             self._by_vcid.pop(consumer.vcid, None)
 
-    def show(self, slot: Slot[Piece | Ephemeral]) -> None:
+    def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Show it to whom it concerns."""
         for consumer in list(self._by_vcid.get(slot.vcid, {}).values()):
             consumer.show(slot)

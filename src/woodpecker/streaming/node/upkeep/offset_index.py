@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from woodpecker import Log
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.streaming.codec.marks import decode_part, encode_part
-from woodpecker.streaming.core.batch_meta import Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.marks import (
     Marking,
@@ -59,7 +59,7 @@ class OffsetIndex:
         self._cache: OrderedDict[str, Part | None] = OrderedDict()
         self._cached_bytes = 0
 
-    def add(self, facts: Facts, size_bytes: int) -> None:
+    def add(self, facts: BatchMeta, size_bytes: int) -> None:
         """The next batch that is acknowledged, and folded."""
         if facts.seq == self._fold.counted_from:
             self._marking = Marking(facts.seq, self._fold.first_counted(facts.tick))

@@ -14,7 +14,7 @@ from woodpecker.streaming.codec.records import CHECKPOINTS, VCHANNELS
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, trim_point
 from woodpecker.streaming.core.topic_attributes import is_compact_only
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.read.starts import low_at, seq_at
 
@@ -26,7 +26,7 @@ _log = logging.getLogger("woodpecker.streaming")
 class Retention:
     """Of one life of an owner."""
 
-    def __init__(self, life: Life) -> None:
+    def __init__(self, life: PchannelLeader) -> None:
         self._life = life
         self._next_ms = life.runtime.monotonic_ms() + EVERY_MS
         self._done_at = -1  # the tail when there was nothing left to expire

@@ -13,7 +13,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.streaming.core import rates
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
     sweep_checkpoints,
@@ -36,7 +36,7 @@ class Upkeep:
         replayed: entries that this life found above the newest checkpoint.
     """
 
-    def __init__(self, life: Life, on_lost: Callable[[], None], *, replayed: int) -> None:
+    def __init__(self, life: PchannelLeader, on_lost: Callable[[], None], *, replayed: int) -> None:
         self._life = life
         self._on_lost = on_lost
         # A record of a term alone is not worth a checkpoint, which leaves a revision in etcd.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
-from woodpecker.streaming.core.refusals import Class, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import PAIR_OVERHEAD_BYTES
@@ -67,4 +67,4 @@ def headers_of(messages: Messages, type_: str) -> Sequence[Properties] | None:
 
 
 def _invalid(message: str) -> Refusal:
-    return Refusal(kind=Class.INVALID, message=message)
+    return Refusal(kind=ErrorCode.INVALID, message=message)

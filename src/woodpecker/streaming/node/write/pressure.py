@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.streaming.core.rates import Load
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 
 SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # of the oldest unacknowledged batch
 SOFT_UNSAVED_BYTES, HARD_UNSAVED_BYTES = 256 << 20, 1 << 30
 
 
-def loads_of(life: Life, uncheckpointed_bytes: int) -> Sequence[Load]:
+def loads_of(life: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
     """All sources of pressure now."""
     queue = life.settings.queue_bytes
     age_s = (life.line.oldest_unacked_us or 0) / 1e6

@@ -27,14 +27,14 @@ from woodpecker.streaming.core.admission import (
 )
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
-from woodpecker.streaming.core.refusals import Class, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables import Result
-from woodpecker.streaming.node.channel_authorizer import Visitor
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.read.outgoing_batches import cost_of
-from woodpecker.streaming.node.sequencer import Answer, Line, moved, refusal_of
+from woodpecker.streaming.node.sequencer import Answer, Sequencer, moved, refusal_of
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, problem_of
 from woodpecker.streaming.ports import Stream
 
@@ -56,10 +56,12 @@ class _Session:
 class Production:
     """One Produce stream on the life that serves it."""
 
-    def __init__(self, life: Life, stream: Stream[frames.ProduceDown, frames.ProduceUp]) -> None:
+    def __init__(
+        self, life: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
+    ) -> None:
         self._life = life
         self._stream = stream
-        self._visitor = Visitor(life.tools.guard)
+        self._visitor = ChannelAuthorizer(life.tools.guard)
         self._outbox: Outbox[frames.ProduceDown] = Outbox(stream)
         self._sessions: dict[int, _Session] = {}
         self._unanswered = 0
@@ -195,8 +197,10 @@ class Production:
                 await self._life.prove()
             except Refused as error:
                 refusal = error.refusal
-                if refusal.kind is not Class.MOVED:
-                    refusal = Refusal(kind=Class.LATER, message=refusal.message, after_ms=LATER_MS)
+                if refusal.kind is not ErrorCode.MOVED:
+                    refusal = Refusal(
+                        kind=ErrorCode.LATER, message=refusal.message, after_ms=LATER_MS
+                    )
             for answer in doubts:
                 answer(refusal)
         self._proving = None
@@ -211,12 +215,14 @@ class Production:
         problem, malformed = life.refusal, problem_of(messages, life.settings)
         if session is None:
             problem = Refusal(
-                kind=Class.INVALID, message=f"session {batch.session} was not attached"
+                kind=ErrorCode.INVALID, message=f"session {batch.session} was not attached"
             )
         elif denied := self._visitor.problem(Right.WRITE, life.line.fold, batch.vcid):
             problem = denied
         elif batch.sequence < 0 and not batch.ephemeral:
-            problem = Refusal(kind=Class.INVALID, message=f"sequence {batch.sequence}: from 0 on")
+            problem = Refusal(
+                kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on"
+            )
         elif batch.ephemeral:
             problem = malformed or too_large(size, _largest(messages), life.settings) or problem
         if problem is not None or session is None:
@@ -316,7 +322,7 @@ class Production:
             self._refuse(frame.session, -1, self._life.refusal)
         elif len(frame.producer) > PRODUCER_MAX_CHARS:
             text = f"a producer id of {len(frame.producer)} characters; allowed are {PRODUCER_MAX_CHARS}"
-            self._refuse(frame.session, -1, Refusal(kind=Class.INVALID, message=text))
+            self._refuse(frame.session, -1, Refusal(kind=ErrorCode.INVALID, message=text))
         elif frame.producer and frame.epoch < 0:
             self._grant(frame)
         elif frame.producer:
@@ -418,10 +424,10 @@ def _refused(session: int, sequence: int, refusal: Refusal) -> frames.BatchRefus
     return frames.BatchRefused(session=session, sequence=sequence, refusal=refusal)
 
 
-def _refusal_of(error: WoodpeckerError, line: Line) -> Refusal:
+def _refusal_of(error: WoodpeckerError, line: Sequencer) -> Refusal:
     """Of a batch that was not taken by the line."""
     if isinstance(error, NotWritten) and line.ended is None:  # no room in the queue or on the disk
-        return Refusal(kind=Class.LATER, message=str(error), after_ms=LATER_MS)
+        return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
     if isinstance(error, InvalidRequest):
-        return Refusal(kind=Class.INVALID, message=str(error))
+        return Refusal(kind=ErrorCode.INVALID, message=str(error))
     return refusal_of(error)

@@ -9,7 +9,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.orders import judge_abort
 from woodpecker.streaming.core.transactions import Expiry
-from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.sequencer import Sequencer
 
 LEAST_MS, MOST_MS = 100.0, 1000.0  # between two looks while a transaction is open
 
@@ -17,7 +17,7 @@ LEAST_MS, MOST_MS = 100.0, 1000.0  # between two looks while a transaction is op
 class Timers:
     """Timers of the open transactions of one owner's life. Nothing runs while none is open."""
 
-    def __init__(self, line: Line, runtime: Runtime, *, max_age_ms: int) -> None:
+    def __init__(self, line: Sequencer, runtime: Runtime, *, max_age_ms: int) -> None:
         self._line = line
         self._runtime = runtime
         self._expiry = Expiry(max_age_ms=max_age_ms, monotonic_us=line.monotonic_us)

@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from woodpecker.app.streaming import connect
-from woodpecker.cli.common.stream_session import Desk
+from woodpecker.cli.common.stream_session import AdminClient
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.requests import DescribeCluster, Drain, Move
@@ -114,7 +114,7 @@ class Service:
         name = self.rng.choice(self.loaded)
         found = self.rng.choice(self.nodes)
 
-        async def look(desk: Desk) -> None:
+        async def look(desk: AdminClient) -> None:
             nonlocal found
             pchannel = (await desk.channel(name)).pchannel
             state = await desk.ask(DescribeCluster(), "find an owner")
@@ -124,11 +124,11 @@ class Service:
         await self.ask(look)
         return found
 
-    async def ask(self, work: Callable[[Desk], Awaitable[None]]) -> None:
+    async def ask(self, work: Callable[[AdminClient], Awaitable[None]]) -> None:
         """Ask the coordinator, as commands do; what it refuses is no fault."""
         runtime = SystemRuntime()
         dialer = GrpcDialer(runtime)
-        desk = Desk(dialer, self.addresses, runtime)
+        desk = AdminClient(dialer, self.addresses, runtime)
         try:
             await work(desk)
         except WoodpeckerError as error:
@@ -182,7 +182,7 @@ async def pchannel_moved(service: Service) -> None:
     """A planned move."""
     name = service.rng.choice(service.loaded)
 
-    async def move(desk: Desk) -> None:
+    async def move(desk: AdminClient) -> None:
         await desk.ask(Move(pchannel=(await desk.channel(name)).pchannel), "move")
 
     await service.ask(move)
@@ -193,7 +193,7 @@ async def node_drained(service: Service) -> None:
     """Emptied, and taken back."""
     node = (await service.node()).node
 
-    async def drain(desk: Desk) -> None:
+    async def drain(desk: AdminClient) -> None:
         await desk.ask(Drain(node=node), "drain")
         await service.pause(3, 6)
         await desk.ask(Drain(node=node, draining=False), "take back")

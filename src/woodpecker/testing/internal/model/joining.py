@@ -14,7 +14,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple
 
-from woodpecker.core.joining import Answer, Standing, standing
+from woodpecker.core.joining import Answer, MemberPresence, standing
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken
 
@@ -50,7 +50,7 @@ class State(NamedTuple):
     version: int = 0
 
 
-def judged(answer: Answer, *, is_up: bool, still_ms: float, is_loopback: bool) -> Standing:
+def judged(answer: Answer, *, is_up: bool, still_ms: float, is_loopback: bool) -> MemberPresence:
     """The rule."""
     return standing(
         is_up=is_up,
@@ -61,12 +61,12 @@ def judged(answer: Answer, *, is_up: bool, still_ms: float, is_loopback: bool) -
     )
 
 
-def judged_without_watching(answer: Answer, **facts: Any) -> Standing:
+def judged_without_watching(answer: Answer, **facts: Any) -> MemberPresence:
     """Mutant: who does not answer is gone."""
     return judged(answer, **(facts | {"still_ms": SESSION_MS}))
 
 
-def judged_by_any_refusal(answer: Answer, **facts: Any) -> Standing:
+def judged_by_any_refusal(answer: Answer, **facts: Any) -> MemberPresence:
     """Mutant: a refused connection settles it, to whichever machine it went."""
     return judged(answer, **(facts | {"is_loopback": False}))
 
@@ -75,7 +75,7 @@ def judged_by_any_refusal(answer: Answer, **facts: Any) -> Standing:
 class Rules:
     """What a mutant may replace."""
 
-    judge: Callable[..., Standing] = judged
+    judge: Callable[..., MemberPresence] = judged
     takes_what_it_judged: bool = True  # the compare-and-swap is over the version that was judged
     serves_by_writing: bool = True  # whoever begins to answer rewrites the record
 
@@ -162,18 +162,18 @@ class JoiningModel:
         after = self._with(state, me, Phase.SERVES)
         return after._replace(version=state.version + 1) if self.rules.serves_by_writing else after
 
-    def _judge(self, state: State, answer: Answer, still_ms: float) -> Standing:
+    def _judge(self, state: State, answer: Answer, still_ms: float) -> MemberPresence:
         if state.holder == NOBODY:
-            return Standing.GONE
+            return MemberPresence.GONE
         return self.rules.judge(
             answer, is_up=state.is_up, still_ms=still_ms, is_loopback=self.is_loopback
         )
 
-    def _after(self, state: State, me: int, found: Standing) -> State:
+    def _after(self, state: State, me: int, found: MemberPresence) -> State:
         phases = {
-            Standing.LIVES: Phase.ENDED,
-            Standing.GONE: Phase.FREE,
-            Standing.UNSURE: Phase.WATCHING,
+            MemberPresence.LIVES: Phase.ENDED,
+            MemberPresence.GONE: Phase.FREE,
+            MemberPresence.UNSURE: Phase.WATCHING,
         }
         process = state.processes[me]._replace(phase=phases[found])
         return self._put(state, me, process)

@@ -16,7 +16,7 @@ from msgspec import structs
 from woodpecker.streaming.core.acks import Acks, Range
 from woodpecker.streaming.core.admission import facts_of
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.batch_meta import Body, Create, Data, Facts, Term
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Data, Term
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
@@ -30,7 +30,7 @@ FOREVER = 1 << 40
 START = Position(0, low=0)
 
 
-def _story() -> list[Facts]:
+def _story() -> list[BatchMeta]:
     """Begin (2), plain (3), commit (4), plain (5): messages at (3, 0), (4, 0), (4, 1), (5, 0)."""
     plain = Data(producer="p", epoch=0, sequence=0)
     begin = Data(producer="a", epoch=0, sequence=0, txn=2, number=0, begin=True)

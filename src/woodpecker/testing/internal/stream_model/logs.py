@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.streaming.core.batch_meta import Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold
 
 EMPTY = 0
@@ -14,13 +14,13 @@ class Logs:
     """All logs seen so far. Folds are shared: copy before ``apply``."""
 
     def __init__(self, new_fold: Callable[[], Fold] = Fold) -> None:
-        self._numbers: dict[tuple[int, Facts], int] = {}
+        self._numbers: dict[tuple[int, BatchMeta], int] = {}
         self._parents = [EMPTY]
         self._depths = [0]
-        self._last: list[Facts | None] = [None]
+        self._last: list[BatchMeta | None] = [None]
         self._folds = [new_fold()]
 
-    def add(self, log: int, facts: Facts) -> int:
+    def add(self, log: int, facts: BatchMeta) -> int:
         """The log after one more batch. Raises: Corrupt: it cannot follow."""
         key = (log, facts)
         found = self._numbers.get(key)
@@ -43,7 +43,7 @@ class Logs:
         """The seq after its last entry."""
         return self._folds[log].next_seq
 
-    def batches(self, log: int) -> list[Facts]:
+    def batches(self, log: int) -> list[BatchMeta]:
         """All its batches, in order."""
         found = []
         while log != EMPTY:

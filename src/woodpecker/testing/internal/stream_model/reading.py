@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.admission import Admit, Asked, Pressure, data_facts, facts_of, judge
 from woodpecker.streaming.core.assembly import Assembly, read_from
-from woodpecker.streaming.core.batch_meta import AbortTxn, Body, Create, Data, Facts, Term
+from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Body, Create, Data, Term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model import cases
@@ -151,7 +151,7 @@ class ReadModel:
         except Corrupt as error:
             return f"S6: a reader fails: {error}"
 
-    def _starts(self, batches: list[Facts], whole: list[Message]) -> str | None:
+    def _starts(self, batches: list[BatchMeta], whole: list[Message]) -> str | None:
         """S6: from each message, from after each, and from each batch: exactly the rest."""
         starts = [message.position for message in whole]
         starts += [replace(one, index=one.index + 1) for one in starts]
@@ -162,7 +162,7 @@ class ReadModel:
                 return f"S6: from {start.seq}, {start.index} on a reader sees {len(rest)} messages"
         return None
 
-    def _stands(self, batches: list[Facts], whole: list[Message]) -> str | None:
+    def _stands(self, batches: list[BatchMeta], whole: list[Message]) -> str | None:
         """S6: a reader goes on where another one stands after any batch."""
         for cut in range(len(batches)):
             first, assembly = self._read(batches[:cut], Position(0))
@@ -174,14 +174,14 @@ class ReadModel:
                 return f"S6: who stands at {stands.seq} goes on with {len(rest)} messages"
         return None
 
-    def _filtered(self, batches: list[Facts], whole: list[Message]) -> str | None:
+    def _filtered(self, batches: list[BatchMeta], whole: list[Message]) -> str | None:
         """A filter takes single messages out of what is delivered, nothing else."""
         wanted = [message for message in whole if message.type == TYPES[0]]
         shown, _ = self._read(batches, Position(0), only=TYPES[0])
         return None if shown == wanted else "a filter changes what else is delivered"
 
     def _read(
-        self, batches: list[Facts], start: Position, *, only: str | None = None
+        self, batches: list[BatchMeta], start: Position, *, only: str | None = None
     ) -> tuple[list[Message], Reader]:
         begin = self.rules.read_from(start, earliest=0)
         assembly = Reader(1, start=start, read_from=begin, assembly_bytes=0)

@@ -14,12 +14,12 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from woodpecker.streaming.core.admission import Pressure, Refuse, facts_of
-from woodpecker.streaming.core.batch_meta import Body, Commit, Create, Facts, Records, Term
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Commit, Create, Records, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.kafka_admission import Again, judge_records
 from woodpecker.streaming.core.offsets import COUNTING
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs
@@ -100,7 +100,7 @@ def every_time_anew(fold: Fold, vcid: int, records: Records, **more: Any) -> Any
 class CountsBatches(Fold):
     """Mutant: a batch is one message."""
 
-    def apply(self, facts: Facts) -> None:
+    def apply(self, facts: BatchMeta) -> None:
         before = self.offsets.get(facts.column.vcid)
         super().apply(facts)
         if before is not None and isinstance(facts.column.body, Records):
@@ -277,7 +277,7 @@ class RecordsModel:
                 yield what, self._put(after, at, Sent(number, view, offset))
             case Again(offset=offset):
                 yield what, self._put(state, at, Sent(number, owner.view, offset))
-            case Refuse(refusal=refusal) if refusal.kind is Class.LATER:
+            case Refuse(refusal=refusal) if refusal.kind is ErrorCode.LATER:
                 yield (*what, "and refuses it for the moment"), refused
             case Refuse():
                 yield from self._refuse(state, at, number, refused, what)

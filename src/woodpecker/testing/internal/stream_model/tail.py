@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.batch_meta import Facts, Null, StreamColumn
+from woodpecker.streaming.core.batch_meta import BatchMeta, Null, StreamColumn
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken
@@ -36,7 +36,7 @@ def buffer_of(first: int, next_: int) -> TailBuffer[int]:
     """The buffer after ``next_`` batches of which those below ``first`` were evicted."""
     buffer = TailBuffer[int](0)
     for seq in range(next_):
-        buffer.append(Facts(seq=seq, count=1, tick=seq, column=COLUMN), seq, 1)
+        buffer.append(BatchMeta(seq=seq, count=1, tick=seq, column=COLUMN), seq, 1)
     buffer.evict(visible=first, excess_bytes=first)
     return buffer
 

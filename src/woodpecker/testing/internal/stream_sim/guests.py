@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.streaming.auth.authorizer import Caller
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import MEMBER, Grant, Right, Rules, Who
@@ -54,7 +54,7 @@ class GuestUser:
         self._sent = 0
 
     def _client(self, who: Who) -> StreamingClient:
-        dialer = SlotDialer(self._town, self._machine.name, Caller(who=who))
+        dialer = SlotDialer(self._town, self._machine.name, Principal(who=who))
         return self._town.client(self._machine, timeout_s=5.0, dialer=dialer)
 
     async def main(self) -> None:

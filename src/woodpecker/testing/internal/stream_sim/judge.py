@@ -22,7 +22,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.read.log_batch import Piece, pieces_of
+from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.internal.stream_sim import rules
@@ -253,7 +253,7 @@ async def _read(
     ]
 
 
-def _payloads(piece: Piece) -> Sequence[bytes]:
+def _payloads(piece: LogBatch) -> Sequence[bytes]:
     messages = piece.messages
     if isinstance(piece.facts.column.body, Records):
         messages = unpacked(messages.payloads[0])

@@ -15,16 +15,16 @@ from msgspec import structs
 from woodpecker.core import transitions
 from woodpecker.kafka.backend import appender
 from woodpecker.streaming.auth import authorizer
-from woodpecker.streaming.auth.authorizer import Guard
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client import consumer as client_consumer
 from woodpecker.streaming.client.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
-from woodpecker.streaming.coordinator.broadcasting import BroadcastDesk
+from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.core import admission, assembly, broadcasts, orders
 from woodpecker.streaming.core.access import Verdict
 from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.batch_meta import Delete, Facts, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kafka_admission import Again
@@ -33,9 +33,9 @@ from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node import leader, unary_requests
-from woodpecker.streaming.node.leader import Life
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read import starts
-from woodpecker.streaming.node.sequencer import Line
+from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.node.upkeep import checkpoints, retention
 from woodpecker.streaming.node.upkeep import offset_index as index
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
@@ -47,17 +47,17 @@ STREAM = "stream"
 
 @mutant("a batch is acknowledged when it is durable", STREAM)
 def stream_acks_when_sequenced() -> Patches:
-    submit = Line._submit
+    submit = Sequencer._submit
 
     def hasty(
-        self: Any, facts: Facts, messages: Any, size_bytes: int, answer: Any, headers: Any
-    ) -> Facts:
+        self: Any, facts: BatchMeta, messages: Any, size_bytes: int, answer: Any, headers: Any
+    ) -> BatchMeta:
         done = submit(self, facts, messages, size_bytes, None, headers)
         if answer is not None:
             asyncio.get_running_loop().call_soon(answer, None)
         return done
 
-    return [(Line, "_submit", hasty)]
+    return [(Sequencer, "_submit", hasty)]
 
 
 @mutant("a repeat gets the first result", STREAM)
@@ -93,7 +93,7 @@ def stream_attaches_one_below() -> Patches:
 def stream_suppresses_by_own_seq() -> Patches:
     hold = Assembly._hold
 
-    def skips(self: Any, txn: Any, facts: Facts, size_bytes: int, content: Any) -> None:
+    def skips(self: Any, txn: Any, facts: BatchMeta, size_bytes: int, content: Any) -> None:
         hold(self, txn, facts, size_bytes, content)
         if facts.seq < self._start.seq:
             txn.pieces.pop()
@@ -171,7 +171,7 @@ def stream_judges_the_transaction_first() -> Patches:
 def stream_writes_into_what_is_deleted() -> Patches:
     apply = Fold.apply
 
-    def keeps(self: Any, facts: Facts) -> None:
+    def keeps(self: Any, facts: BatchMeta) -> None:
         channel = self.vchannels.get(facts.column.vcid)
         apply(self, facts)
         if isinstance(facts.column.body, Delete) and channel is not None:
@@ -199,12 +199,12 @@ def stream_broadcast_locks_are_not_rebuilt() -> Patches:
         await self._change(partial(broadcasting._fenced, self._epoch))
         self._is_ready = True
 
-    return [(BroadcastDesk, "_rebuild", hasty)]
+    return [(BroadcastManager, "_rebuild", hasty)]
 
 
 @mutant("an ephemeral message waits for what is in flight", STREAM)
 def stream_ephemerals_overtake() -> Patches:
-    after_all = Line.after_all
+    after_all = Sequencer.after_all
 
     def at_once(self: Any, answer: Any, *, tick: int | None = None, **more: Any) -> None:
         if tick is not None and self.ended is None:
@@ -212,7 +212,7 @@ def stream_ephemerals_overtake() -> Patches:
         else:
             after_all(self, answer, tick=tick, **more)
 
-    return [(Line, "after_all", at_once)]
+    return [(Sequencer, "after_all", at_once)]
 
 
 @mutant("who answers what an owner alone knows proves that it is the owner", STREAM)
@@ -220,7 +220,7 @@ def stream_owners_prove_nothing() -> Patches:
     async def believed(_: Any) -> None:
         pass
 
-    return [(Life, "prove", believed)]
+    return [(PchannelLeader, "prove", believed)]
 
 
 @mutant("a term starts above the limit in the log", STREAM)
@@ -315,13 +315,13 @@ def stream_index_leads_beyond() -> Patches:
 
 @mutant("a right that was taken back ends", STREAM)
 def stream_rights_are_for_ever() -> Patches:
-    follow = Guard.follow
+    follow = Authorizer.follow
 
     def once(self: Any, rules: Any) -> None:
         if self.rules is None:
             follow(self, rules)
 
-    return [(Guard, "follow", once)]
+    return [(Authorizer, "follow", once)]
 
 
 @mutant("rights are asked for", STREAM)

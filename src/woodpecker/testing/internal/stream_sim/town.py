@@ -9,7 +9,7 @@ from itertools import count
 from typing import Any
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.streaming.auth.authorizer import INSIDE, Caller
+from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member, Roles
@@ -88,7 +88,7 @@ class TownMachine(Machine):
 class SlotDialer:
     """Reaches slots by their names, whichever machine goes by them; and machines by theirs."""
 
-    def __init__(self, town: Town, source: str, caller: Caller = INSIDE) -> None:
+    def __init__(self, town: Town, source: str, caller: Principal = INSIDE) -> None:
         self._town = town
         self._dialer: MemoryDialer = town.streams.dialer(source, caller)
 

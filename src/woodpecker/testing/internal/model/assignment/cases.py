@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.streaming.core import assignment
-from woodpecker.streaming.core.assignment import Act, Memory, Sight, Timing, View, Write
+from woodpecker.streaming.core.assignment import Act, Memory, OwnerObservation, Timing, View, Write
 from woodpecker.streaming.core.records import Assignment, PchannelRecord
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.assignment.model import NEVER, AssignmentModel, Rules, Setup
@@ -56,7 +56,7 @@ def _writing(change: Callable[[PchannelRecord, PchannelRecord], PchannelRecord])
     return Rules(step=step)
 
 
-def _as_newest(sight: Sight, term: int) -> Sight:
+def _as_newest(sight: OwnerObservation, term: int) -> OwnerObservation:
     if sight.status is None:
         return sight
     return replace(sight, status=replace(sight.status, term=term))

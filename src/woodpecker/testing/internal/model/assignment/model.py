@@ -19,15 +19,15 @@ from woodpecker.streaming.core.assignment import (
     Ask,
     Memory,
     NodeLife,
+    OwnerObservation,
     Release,
     Reread,
-    Sight,
     Timing,
     View,
     Wait,
     Write,
 )
-from woodpecker.streaming.core.fleet import Standing
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.testing.internal.model.checker import Broken
@@ -280,16 +280,20 @@ class AssignmentModel:
             move_to=choose((owner.node,)) if wish and owner is not None else None,
         )
 
-    def _sight(self, nodes: tuple[Node, ...], owner: Owner, ears: tuple[str, ...]) -> Sight:
+    def _sight(
+        self, nodes: tuple[Node, ...], owner: Owner, ears: tuple[str, ...]
+    ) -> OwnerObservation:
         number = _number(owner)
         node, ear = nodes[number], ears[number]
         is_same = str(node.life) == owner.incarnation or self._rules.mixes_lives
         if not is_same or ear == "gone":
-            return Sight(standing=Standing.GONE, is_heard=False)
+            return OwnerObservation(standing=NodeHealth.GONE, is_heard=False)
         if ear == "unheard" or not node.up:
-            return Sight(standing=Standing.LIVE, is_heard=False)
+            return OwnerObservation(standing=NodeHealth.LIVE, is_heard=False)
         status = PchannelStatus(pchannel="p", term=node.term, state=node.state)
-        return Sight(standing=Standing.LIVE, is_heard=True, status=status if node.term else None)
+        return OwnerObservation(
+            standing=NodeHealth.LIVE, is_heard=True, status=status if node.term else None
+        )
 
     def _done(self, world: World, index: int, me: Coordinator, act: Act) -> Iterator[Step]:
         who = f"coordinator {index}"

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.batch_meta import Data, Delete, Facts
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Delete
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_model.logs import Logs
 from woodpecker.testing.internal.stream_model.produce.rules import Rules
@@ -61,12 +61,12 @@ class Checks:
             name = f"{number}.{batch}"
             if is_not_written and name in seen.written:
                 return f"S15: batch {name} was told not to be written, and is in the log"
-            if kind == Class.ABORTED and self._is_open_elsewhere(state, number, batch):
+            if kind == ErrorCode.ABORTED and self._is_open_elsewhere(state, number, batch):
                 return f"S5: transaction of {name} was told to be aborted, and is open under the next owner"
             vcid = self._setup.scripts[number].steps[batch].vcid
-            if kind == Class.GONE and self._setup.knows_channels and self._lives(state, vcid):
+            if kind == ErrorCode.GONE and self._setup.knows_channels and self._lives(state, vcid):
                 return f"S16: channel {vcid} was told to be gone, and lives under the next owner"
-            if kind == Class.EXPIRED and not state.clock:
+            if kind == ErrorCode.EXPIRED and not state.clock:
                 return f"S1: producer of {name} was forgotten though no time had passed"
         return None
 
@@ -116,11 +116,11 @@ class Checks:
         fault, delivered = self._read(batches)
         return Seen(fault or self._verdicts(log, delivered), written, delivered)
 
-    def _read(self, batches: list[Facts]) -> tuple[str | None, dict[str, int]]:
+    def _read(self, batches: list[BatchMeta]) -> tuple[str | None, dict[str, int]]:
         """Batch names by the effective seq that readers of channel 1 see them at."""
-        assembly = Assembly[Facts](1, start=Position(0), read_from=0, assembly_bytes=1 << 20)
+        assembly = Assembly[BatchMeta](1, start=Position(0), read_from=0, assembly_bytes=1 << 20)
         delivered: dict[str, int] = {}
-        began: dict[int, Facts] = {}
+        began: dict[int, BatchMeta] = {}
         for facts in batches:
             body = facts.column.body
             if isinstance(body, Data) and body.begin:
@@ -137,7 +137,7 @@ class Checks:
                 delivered[data.type] = delivery.seq
         return None, delivered
 
-    def _is_late(self, facts: Facts, began: dict[int, Facts]) -> bool:
+    def _is_late(self, facts: BatchMeta, began: dict[int, BatchMeta]) -> bool:
         """Mutant: the reader's own clock decides."""
         body = facts.column.body
         return (

@@ -7,7 +7,7 @@ from typing import Any
 
 from woodpecker.streaming.core.admission import TRUE_FOR_EVER, Admit, Asked, Refuse, Repeat
 from woodpecker.streaming.core.owner import Serve
-from woodpecker.streaming.core.refusals import Class
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.stream_model.logs import Logs
 from woodpecker.testing.internal.stream_model.produce.rules import Rules
@@ -23,8 +23,8 @@ from woodpecker.testing.internal.stream_model.produce.state import (
 from woodpecker.testing.internal.stream_model.produce.writing import NAME, Writing, put
 
 Move = tuple[Any, State]
-SURFACED = {Class.GONE, Class.ABORTED, Class.INVALID}
-PROVEN = set(Class) - TRUE_FOR_EVER  # an owner of the past may not say so
+SURFACED = {ErrorCode.GONE, ErrorCode.ABORTED, ErrorCode.INVALID}
+PROVEN = set(ErrorCode) - TRUE_FOR_EVER  # an owner of the past may not say so
 
 
 class Clients:
@@ -167,7 +167,7 @@ class Clients:
                 return state, refusal.kind, refusal.expected, due
         raise AssertionError(verdict)
 
-    def _check_repeat(self, node: Node, asked: Asked, kind: Class) -> None:
+    def _check_repeat(self, node: Node, asked: Asked, kind: ErrorCode) -> None:
         session = self._logs.fold(node.view).sessions.get(asked.producer)
         if session is None or session.epoch != asked.epoch:
             return
@@ -228,13 +228,13 @@ class Clients:
             )
         connection = client.connection
         assert connection is not None
-        if answer.kind == Class.GAP:
+        if answer.kind == ErrorCode.GAP:
             expected = answer.value - client.base
             if expected < client.done:
                 raise Broken(f"an owner expects batch {expected} again, which was acknowledged")
             back = connection._replace(arrived=min(expected, batch))
             return client._replace(pending=(), connection=back)
-        if answer.kind == Class.LATER:
+        if answer.kind == ErrorCode.LATER:
             return client._replace(pending=(), connection=connection._replace(arrived=batch))
         return self._surfaced(number, client, connection, answer)
 
@@ -244,7 +244,7 @@ class Clients:
         """The caller is told, and the sequence is the next batch's, if no stream was cut that had this one."""
         batch = answer.number
         is_known = not client.unknown & (1 << batch) or not self._rules.unknown_stays
-        is_not_written = answer.kind in {*SURFACED, Class.STALE_PRODUCER} and is_known
+        is_not_written = answer.kind in {*SURFACED, ErrorCode.STALE_PRODUCER} and is_known
         step = self._setup.scripts[number].steps[batch]
         was_cut = bool(client.unknown & (1 << batch)) and self._rules.ends_after_cut
         is_over = answer.kind not in SURFACED or step.number >= 0 or was_cut

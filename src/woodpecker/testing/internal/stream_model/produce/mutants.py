@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import structs
 
 from woodpecker.streaming.core.admission import Asked, Refuse, gone
-from woodpecker.streaming.core.batch_meta import Facts
+from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.tables import order_of
 from woodpecker.streaming.core.values import Position
@@ -51,7 +51,7 @@ def gaps_admitted(fold: Fold, asked: Asked, tick: int) -> Verdict:
 class CountedEpochs(Fold):
     """An epoch is one more than the one before, if that is known."""
 
-    def _grant(self, facts: Facts, producer: str) -> None:
+    def _grant(self, facts: BatchMeta, producer: str) -> None:
         known = self.sessions.get(producer)
         super()._grant(facts, producer)
         epoch = 1 if known is None else known.epoch + 1
@@ -83,6 +83,6 @@ class LateAborts(Fold):
 class ForgetsDeleted(Fold):
     """A deleted channel leaves nothing behind."""
 
-    def apply(self, facts: Facts) -> None:
+    def apply(self, facts: BatchMeta) -> None:
         super().apply(facts)
         self.deleted = set()

@@ -8,7 +8,7 @@ from typing import Any
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.admission import Admit, Refuse, data_facts, facts_of
-from woodpecker.streaming.core.batch_meta import Body, Create, Facts, Term
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.ticks import next_limit, start_of_term
 from woodpecker.streaming.settings import DEFAULTS
@@ -57,7 +57,7 @@ class Writing:
         """Of the next batch."""
         return max(self._logs.fold(node.view).last_tick + 1, state.clock)
 
-    def sequence(self, state: State, number: int, facts: Facts) -> State:
+    def sequence(self, state: State, number: int, facts: BatchMeta) -> State:
         """One more batch in the view of the node; the log may take it if the writer is the newest."""
         node = state.nodes[number]
         try:
