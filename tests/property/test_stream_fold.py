@@ -26,16 +26,16 @@ def test_a_checkpoint_and_the_rest_fold_to_the_same_as_all(
     channel = played(story, features=features)
     at = cut % (len(channel.log) + 1)
     fold = Fold()
-    for facts in channel.log[:at]:
-        fold.apply(facts)
+    for meta in channel.log[:at]:
+        fold.apply(meta)
     data = encode_checkpoint(fold)
     restored = decode_checkpoint(memoryview(data))
     assert restored == fold
     assert encode_checkpoint(restored) == data
     copy = fold.copy()
-    for facts in channel.log[at:]:
-        restored.apply(facts)
-        copy.apply(facts)
+    for meta in channel.log[at:]:
+        restored.apply(meta)
+        copy.apply(meta)
     assert restored == channel.fold == copy
     assert encode_checkpoint(fold) == data  # a copy shares nothing that changes
     assert fold.ignored == 0
@@ -47,15 +47,15 @@ def test_what_a_log_looks_like(story: list[Act]) -> None:
     channel = played(story)
     tick, term, low, limit = -1, 0, 0, 0
     newest: dict[tuple[str, int], int] = {}
-    for facts in channel.log:
-        assert facts.tick > tick
-        assert facts.column.term >= term
-        assert low <= facts.column.low <= facts.seq
-        tick, term, low = facts.last_tick, facts.column.term, facts.column.low
-        limit = facts.column.limit
+    for meta in channel.log:
+        assert meta.tick > tick
+        assert meta.column.term >= term
+        assert low <= meta.column.low <= meta.seq
+        tick, term, low = meta.last_tick, meta.column.term, meta.column.low
+        limit = meta.column.limit
         assert limit > tick
-        assert decode_column(encode_column(facts.column)) == facts.column
-        body = facts.column.body
+        assert decode_column(encode_column(meta.column)) == meta.column
+        body = meta.column.body
         if isinstance(body, Data):
             if body.epoch == 0 and body.sequence == 0:
                 newest.pop((body.producer, 0), None)  # ids are used twice in these stories
@@ -72,18 +72,18 @@ def read(
     assembly = Assembly[list[bytes]](vcid, start=start, read_from=begin, assembly_bytes=held)
     found: list[Message] = []
     by_seq = {
-        facts.seq: payloads for facts, payloads in zip(channel.log, channel.payloads, strict=True)
+        meta.seq: payloads for meta, payloads in zip(channel.log, channel.payloads, strict=True)
     }
-    for facts in channel.log:
-        if facts.end <= begin:
+    for meta in channel.log:
+        if meta.end <= begin:
             continue
-        delivery = assembly.feed(facts, by_seq[facts.seq])
+        delivery = assembly.feed(meta, by_seq[meta.seq])
         if delivery is None:
             continue
         payloads = [
             payload
             for piece in delivery.pieces
-            for payload in (by_seq[piece.facts.seq] if piece.content is None else piece.content)
+            for payload in (by_seq[piece.meta.seq] if piece.content is None else piece.content)
         ]
         if delivery.is_joined:
             payloads = [b"".join(payloads)]
@@ -146,10 +146,10 @@ def test_a_log_cut_at_a_low_loses_nothing_that_is_delivered_later(
     story: list[Act], cut: int
 ) -> None:
     channel = played([act for act in story if act[0] != "trim"])
-    facts: BatchMeta = channel.log[cut % len(channel.log)]
-    low = facts.column.low
+    meta: BatchMeta = channel.log[cut % len(channel.log)]
+    low = meta.column.low
     whole, _ = read(channel, 1, Position(0))
-    start = Position(facts.seq, low=low)
+    start = Position(meta.seq, low=low)
     assembly = Assembly[list[bytes]](1, start=start, read_from=low, assembly_bytes=1 << 30)
     rest, assembly = read(channel, 1, start)
     assert assembly.cut == 0

@@ -56,7 +56,7 @@ class Story:
         except NotWritten:
             self.told["not written"] += 1
             self.fail(writer, batch, is_unknown=False)
-            return writer._pump.error is None
+            return writer._committer.error is None
         except OutcomeUnknown:
             self.told["unknown"] += 1
             self.fail(writer, batch, is_unknown=True)
@@ -158,7 +158,7 @@ class Story:
     async def check_resolved(self, entries: list[bytes]) -> None:
         kept = {segment.id for segment in (await self.world.manifest()).segments}
         for writer in self.writers:
-            places = {doubt.first_seq: doubt.segment_id for doubt in writer._pump.doubts}
+            places = {doubt.first_seq: doubt.segment_id for doubt in writer._committer.doubts}
             answers = await writer.resolve()
             segment = -1
             for seq, answer in answers.items():

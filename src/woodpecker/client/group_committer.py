@@ -66,7 +66,7 @@ class GroupCommitter:
         self._shut: WoodpeckerError | None = None
         self.doubts: list[Doubt] = []
         self.is_kicked = False
-        self._mover = SegmentRoller(self)
+        self._roller = SegmentRoller(self)
         self._in_flight: deque[InFlight] = deque()
         self._last_timestamp_us = manifest.timestamp_us
         self._linger_timer: asyncio.TimerHandle | None = None
@@ -102,7 +102,7 @@ class GroupCommitter:
     def roll(self) -> None:
         """Go on in a new segment soon."""
         self.chain.leave()
-        self._mover.look()
+        self._roller.look()
 
     def put_first(self, payload: bytes, future: asyncio.Future[Result]) -> bool:
         """Open the queue's quick way for an entry that finds nothing waiting; False: look at it.
@@ -125,10 +125,10 @@ class GroupCommitter:
         """Cut and send what may be sent now."""
         self.is_kicked = False
         queue, chain = self.queue, self.chain
-        while queue.drafts and self.error is None and not self._mover.is_stopped:
+        while queue.drafts and self.error is None and not self._roller.is_stopped:
             segment = chain.current
             if segment is None:
-                self._mover.open()
+                self._roller.open()
                 return
             draft = queue.drafts[0]
             may_linger = chain.options.linger_ms or chain.dollars is not None
@@ -144,7 +144,7 @@ class GroupCommitter:
             now_ms = self.env.runtime.monotonic_ms()
             self._send(queue.pop(), now_ms)
             if not chain.is_young(now_ms):
-                self._mover.look_ahead()
+                self._roller.look_ahead()
 
     def _is_linger_over(self, draft: Pending) -> bool:
         due = due_ms(self.chain.options, draft.first_ms, self._paid_until_ms)
@@ -297,7 +297,7 @@ class GroupCommitter:
         if self.error is not None:
             return
         self.error = cause
-        self._mover.end()
+        self._roller.end()
         if isinstance(cause, Closed):
             self._dropped_count = self.queue.next_seq - self.visible
         else:
@@ -473,7 +473,7 @@ class GroupCommitter:
         self._show_levels()
         if self._linger_timer is not None:
             self._linger_timer.cancel()
-        await self._mover.stop(at_once=not is_drained)
+        await self._roller.stop(at_once=not is_drained)
         self.queue.refuse_all(
             NotWritten(f"log {self.name!r}: not sent, because the writer was closed meanwhile")
         )

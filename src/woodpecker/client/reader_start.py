@@ -93,14 +93,14 @@ class _Finder:
         self._env = env
         self._name = name
         self._log_id = log_id
-        self._patience = RetryBudget(env.runtime, f"log {name!r}", PATIENCE_MS)
+        self._retries = RetryBudget(env.runtime, f"log {name!r}", PATIENCE_MS)
 
     async def manifest(self) -> Manifest:
         while True:
             try:
                 return await self._env.catalog.read(self._name, log_id=self._log_id)
             except Unavailable as error:
-                await self._patience.bear(error)
+                await self._retries.bear(error)
 
     async def tail(self) -> int:
         while True:
@@ -108,7 +108,7 @@ class _Finder:
             try:
                 return await self._visible_end(manifest)
             except (NotFound, Unavailable) as error:
-                await self._patience.bear(error)
+                await self._retries.bear(error)
 
     async def resolve(self, spot: Spot, tail_seq: int | None = None) -> int:
         match spot:
@@ -143,7 +143,7 @@ class _Finder:
             try:
                 found = await self._search(manifest, timestamp_us)
             except (NotFound, Unavailable) as error:
-                await self._patience.bear(error)
+                await self._retries.bear(error)
                 continue
             return max(found, manifest.trim_point)
 

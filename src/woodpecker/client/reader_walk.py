@@ -58,7 +58,7 @@ class Walk:
         self._end = end
         self._follow = follow
         bound_ms = None if follow else PATIENCE_MS
-        self._patience = RetryBudget(env.runtime, f"log {name!r}", bound_ms)
+        self._retries = RetryBudget(env.runtime, f"log {name!r}", bound_ms)
         self._waiting = Waiting(env.runtime, f"log {name!r}", bound_ms)
         self._wait = TailWait(env, name, log_id)
         self._range = Range(start=0, end_seq=None, end_us=None)
@@ -85,7 +85,7 @@ class Walk:
                 except NotFound as error:
                     await self._bear_loss(manifest, error)
                 except Unavailable as error:
-                    await self._patience.bear(error)
+                    await self._retries.bear(error)
         finally:
             self._env.levels.put(self, Gauge.OPEN_READERS, 0)
             await self._wait.close()
@@ -108,7 +108,7 @@ class Walk:
         try:
             manifest, version = await self._env.catalog.look(self._name, log_id=self._log_id)
         except Unavailable as error:
-            await self._patience.bear(error)
+            await self._retries.bear(error)
             return None
         if version != self._version:
             self._lost = 0
@@ -195,7 +195,7 @@ class Walk:
             end = min(end, block.index_at(end_us))
             self._is_done = True
         self._place = Place(seq=header.end_seq, digest=header.digest, segment_id=segment.id)
-        self._patience.success()
+        self._retries.success()
         self._waiting.progress()
         self._lost = 0
         if end <= begin:
@@ -209,7 +209,7 @@ class Walk:
     async def _wait_for(self, source: BlockSource | None) -> bool:
         """Wait at the tail. Returns: whether the manifest must be read again."""
         self._waiting.check(self._place.seq)
-        self._patience.success()
+        self._retries.success()
         return await self._wait.wait(source, self._place.seq)
 
     async def _bear_loss(self, manifest: Manifest, error: NotFound) -> None:
@@ -228,7 +228,7 @@ class Walk:
         elif self._lost > MAX_LOST:
             raise Corrupt(f"{error}; the metadata still names it", where=self._name) from error
         else:
-            await self._patience.bear(error)
+            await self._retries.bear(error)
 
     async def _source(self, manifest: Manifest, segment: Segment) -> BlockSource:
         if self._opened is not None and self._opened[0] == segment:

@@ -40,10 +40,10 @@ STRANDED_MS = 5_000  # what is in flight may take so long once the next segment 
 class SegmentRoller:
     """See the module; ``is_stopped`` tells the pump to send nothing."""
 
-    def __init__(self, pump: GroupCommitter) -> None:
+    def __init__(self, committer: GroupCommitter) -> None:
         self.is_stopped = False
-        self._pump = pump
-        self._chain = pump.chain
+        self._committer = committer
+        self._chain = committer.chain
         self._chain.on_roll = self.look
         self._life = Life()
         self._task: asyncio.Task[None] | None = None
@@ -58,7 +58,7 @@ class SegmentRoller:
 
     def open(self) -> None:
         """Something waits and no segment is open."""
-        self._tell(Wanted(self._pump.env.runtime.monotonic_ms()))
+        self._tell(Wanted(self._committer.env.runtime.monotonic_ms()))
 
     def look_ahead(self) -> None:
         """After each block, unless the segment is young."""
@@ -74,7 +74,7 @@ class SegmentRoller:
         """Something may have changed though no block was sent."""
         if self._chain.is_roll_due():
             self._tell(Told.DUE)
-        self._pump.kick()
+        self._committer.kick()
 
     def end(self) -> None:
         """The writer has ended."""
@@ -94,8 +94,8 @@ class SegmentRoller:
         effect = self._step(event)
         if effect is not None:
             assert self._task is None
-            self._task = self._pump.env.runtime.spawn(
-                self._run(effect), f"log {self._pump.name}: segment"
+            self._task = self._committer.env.runtime.spawn(
+                self._run(effect), f"log {self._committer.name}: segment"
             )
 
     def _step(self, event: Event) -> Effect | None:
@@ -106,7 +106,7 @@ class SegmentRoller:
     # --- what is done ---
 
     async def _run(self, effect: Effect | None) -> None:
-        pump = self._pump
+        committer = self._committer
         try:
             while effect is not None:
                 effect = self._step(await self._carry_out(effect))
@@ -114,22 +114,22 @@ class SegmentRoller:
             self._fail(error)
         except asyncio.CancelledError:
             if self._stranded is not None or not self._life.is_leaving:  # the loop is shut down
-                self._fail(Closed(f"log {pump.name!r}: this writer's task was cancelled"))
+                self._fail(Closed(f"log {committer.name!r}: this writer's task was cancelled"))
             raise
         except BaseException as error:
-            self._fail(pump.broken(error))
+            self._fail(committer.broken(error))
             raise
         finally:
             self._task = None
             if not self._life.is_leaving:
                 self._arm_age_timer()
-                pump.settle()
+                committer.settle()
                 self.look()
 
     def _fail(self, error: WoodpeckerError) -> None:
         if self._stranded is not None:
-            self._pump.fail_stranded(self._stranded, error)
-        self._pump.end(error)
+            self._committer.fail_stranded(self._stranded, error)
+        self._committer.end(error)
 
     async def _carry_out(self, effect: Effect) -> Event:
         match effect:
@@ -140,10 +140,10 @@ class SegmentRoller:
             case Effect.CONFIRM:
                 return await self._confirm()
             case Effect.WAIT:
-                await self._pump.env.runtime.sleep_ms(RETRY_MS)
+                await self._committer.env.runtime.sleep_ms(RETRY_MS)
                 return Told.WAITED
             case Effect.REFUSE:
-                self._pump.refuse_waiting(self._refusal())
+                self._committer.refuse_waiting(self._refusal())
                 return Told.REFUSED
             case Effect.DRAIN:
                 return await self._drain()
@@ -160,7 +160,7 @@ class SegmentRoller:
         try:
             await self._chain.open_next()
         except WoodpeckerError as error:
-            is_vain = isinstance(error, NotWritten) or not self._pump.queue.drafts
+            is_vain = isinstance(error, NotWritten) or not self._committer.queue.drafts
             return self._not_now(error, is_vain=is_vain)
         return Told.OPENED
 
@@ -184,7 +184,7 @@ class SegmentRoller:
             raise error
         self._trouble = error
         return NotNow(
-            now_ms=self._pump.env.runtime.monotonic_ms(),
+            now_ms=self._committer.env.runtime.monotonic_ms(),
             timeout_ms=self._chain.options.append_timeout_ms,
             is_due=self._chain.is_roll_due(),
             is_stuck=self._chain.is_stuck,
@@ -195,23 +195,23 @@ class SegmentRoller:
         """What to tell about entries that no store ever got."""
         if self._chain.current is not None:
             return NotWritten(
-                f"log {self._pump.name!r}: the open segment is full and the next one cannot be "
+                f"log {self._committer.name!r}: the open segment is full and the next one cannot be "
                 f"opened: {self._trouble}; try again later"
             )
         if isinstance(self._trouble, NotWritten):
             return self._trouble
-        return NotWritten(f"log {self._pump.name!r}: {self._trouble}")
+        return NotWritten(f"log {self._committer.name!r}: {self._trouble}")
 
     # --- the end of a segment ---
 
     async def _drain(self) -> Event:
-        pump = self._pump
-        patience = STRANDED_MS / 1000 if self._chain.can_be_stranded else None
+        committer = self._committer
+        retries = STRANDED_MS / 1000 if self._chain.can_be_stranded else None
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience):
-                await pump.drain()
+            async with asyncio.timeout(retries):
+                await committer.drain()
                 return EndKnown(self._register().ended)
-        return Unanswered(pump.env.runtime.monotonic_ms())
+        return Unanswered(committer.env.runtime.monotonic_ms())
 
     async def _recover(self) -> Event:
         """What was sent cannot be confirmed, but the next segment can be had: close as a stranger would.
@@ -220,7 +220,7 @@ class SegmentRoller:
         its seqs.
         """
         if self._stranded is None:
-            self._stranded = self._pump.strand()
+            self._stranded = self._committer.strand()
             await self._chain.let_go()
         try:
             self._found = await self._chain.recover_open()
@@ -229,20 +229,23 @@ class SegmentRoller:
         return EndKnown(self._register().ended)
 
     async def _close(self, *, opens_next: bool) -> None:
-        pump, chain, found = self._pump, self._chain, self._found
+        committer, chain, found = self._committer, self._chain, self._found
         segment_id = chain.segment_id
         await chain.close_open(self._register(), opens_next=opens_next, found=found)
         if self._stranded is None or found is None:
             return
         stranded, self._stranded, self._found = self._stranded, None, None
-        pump.settle_stranded(stranded, found.end, chain.timestamp_us)
-        pump.env.observer.event(
-            names.Event.SEGMENT_RECOVERED, log=pump.name, segment=segment_id, end_seq=chain.next_seq
+        committer.settle_stranded(stranded, found.end, chain.timestamp_us)
+        committer.env.observer.event(
+            names.Event.SEGMENT_RECOVERED,
+            log=committer.name,
+            segment=segment_id,
+            end_seq=chain.next_seq,
         )
 
     def _register(self) -> Register:
         """As it is at the end of the segment."""
-        settled = self._pump.sessions.settled()
+        settled = self._committer.sessions.settled()
         if self._stranded is None or self._found is None:
             return settled
         return register_at(self._found.end, settled, self._stranded)
@@ -254,9 +257,9 @@ class SegmentRoller:
         if self._age_timer is not None:
             self._age_timer.cancel()
             self._age_timer = None
-        if self._chain.current is not None and self._pump.error is None:
+        if self._chain.current is not None and self._committer.error is None:
             left_ms = max(self._chain.age_left_ms(), AGE_LOOK_MS)
-            self._age_timer = self._pump.loop.call_later(left_ms / 1000, self._aged)
+            self._age_timer = self._committer.loop.call_later(left_ms / 1000, self._aged)
 
     def _aged(self) -> None:
         self._age_timer = None

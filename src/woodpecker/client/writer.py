@@ -49,12 +49,14 @@ class LogWriter:
         self, env: Environment, name: str, taken: TakenOver, *, producer: str | None = None
     ) -> None:
         self.name = name
-        self._pump = GroupCommitter(env, name, taken)
-        self._queue = self._pump.queue
+        self._committer = GroupCommitter(env, name, taken)
+        self._queue = self._committer.queue
         self._put_plain = self._queue.put_plain
         self._new_future: Callable[[], asyncio.Future[Any]]
-        self._new_future = partial(asyncio.Future, loop=self._pump.loop)  # without a Python frame
-        self._sessions = self._pump.sessions
+        self._new_future = partial(
+            asyncio.Future, loop=self._committer.loop
+        )  # without a Python frame
+        self._sessions = self._committer.sessions
         self._producer = producer
         self._producer_epoch = 0
         self._closed: asyncio.Future[None] | None = None
@@ -94,7 +96,7 @@ class LogWriter:
         if headers is not None:
             headers = as_headers(headers)
         size = cost_of(len(data), 1, None if headers is None else [headers])
-        if not self._pump.room.is_open(size):
+        if not self._committer.room.is_open(size):
             await self._wait_for_room(size)
         seq: int = await self._submit(data, headers, timestamp_us, expect_seq)
         return seq
@@ -119,7 +121,9 @@ class LogWriter:
             if future is not None:
                 return future
         data = as_payload(payload)
-        if self._pump.room.is_crowded and self._pump.shut is None:  # nobody overtakes who waits
+        if (
+            self._committer.room.is_crowded and self._committer.shut is None
+        ):  # nobody overtakes who waits
             pairs = None if headers is None else [as_headers(headers)]
             raise self._queue.overloaded(cost_of(len(data), 1, pairs))
         return self._submit(data, headers, timestamp_us, expect_seq)
@@ -129,10 +133,10 @@ class LogWriter:
         if type(payload) is not bytes:
             return None
         future = self._new_future()
-        if not (self._put_plain(payload, future) or self._pump.put_first(payload, future)):
+        if not (self._put_plain(payload, future) or self._committer.put_first(payload, future)):
             return None
-        if not self._pump.is_kicked:
-            self._pump.kick()
+        if not self._committer.is_kicked:
+            self._committer.kick()
         return future
 
     def _submit(
@@ -142,11 +146,11 @@ class LogWriter:
         timestamp_us: int | None,
         expect_seq: int | None,
     ) -> asyncio.Future[Any]:
-        if self._pump.shut is not None:
-            raise copy(self._pump.shut)
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
         future = self._new_future()
         self._check_expected(expect_seq)
-        self._pump.reserve(len(data))
+        self._committer.reserve(len(data))
         self._queue.put(
             [data],
             future,
@@ -155,7 +159,7 @@ class LogWriter:
             headers=None if headers is None else [as_headers(headers)],
             timestamps=None if timestamp_us is None else [timestamp_us],
         )
-        self._pump.kick()
+        self._committer.kick()
         return future
 
     async def append_many(
@@ -183,7 +187,7 @@ class LogWriter:
         payloads, size, headers, stamps = columns_of(entries)
         mark = self._mark(len(payloads), sequence, producer, producer_epoch, column)
         cost = cost_of(size, len(payloads), headers)
-        if not self._pump.room.is_open(cost):
+        if not self._committer.room.is_open(cost):
             await self._wait_for_room(cost)
         future = self._submit_many(payloads, size, headers, stamps, expect_seq, mark)
         result = await future
@@ -218,7 +222,9 @@ class LogWriter:
                     f"{len(given)} headers or timestamps for {len(payloads)} entries: one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
-        if self._pump.room.is_crowded and self._pump.shut is None:  # nobody overtakes who waits
+        if (
+            self._committer.room.is_crowded and self._committer.shut is None
+        ):  # nobody overtakes who waits
             raise self._queue.overloaded(cost_of(size, len(payloads), pairs))
         return self._submit_many(payloads, size, pairs, stamps, None, mark)
 
@@ -231,9 +237,9 @@ class LogWriter:
         expect_seq: int | None,
         mark: BatchMark | None,
     ) -> asyncio.Future[Result]:
-        if self._pump.shut is not None:
-            raise copy(self._pump.shut)
-        future: asyncio.Future[Result] = self._pump.loop.create_future()
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
+        future: asyncio.Future[Result] = self._committer.loop.create_future()
         base = self._queue.next_seq
         is_produced = mark is not None and mark.producer != ""
         if mark is not None and is_produced:
@@ -247,7 +253,7 @@ class LogWriter:
         if not payloads:
             future.set_result(range(base, base))
             return future
-        self._pump.reserve(size)
+        self._committer.reserve(size)
         self._queue.put(
             payloads,
             future,
@@ -257,7 +263,7 @@ class LogWriter:
             timestamps=stamps,
             mark=mark,
         )
-        self._pump.kick()
+        self._committer.kick()
         if mark is None or not is_produced:
             return future
         return self._sessions.accept(mark, base, future)
@@ -327,15 +333,15 @@ class LogWriter:
             await future
 
     def _put_controls(self, controls: Sequence[Control]) -> list[asyncio.Future[Result]]:
-        if self._pump.shut is not None:
-            raise copy(self._pump.shut)
-        self._pump.reserve(0)
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
+        self._committer.reserve(0)
         futures: list[asyncio.Future[Result]] = []
         for control in controls:
-            futures.append(self._pump.loop.create_future())
+            futures.append(self._committer.loop.create_future())
             self._queue.put_control(control, futures[-1])
             self._sessions.sent(control)
-        self._pump.flush_soon()
+        self._committer.flush_soon()
         return futures
 
     # --- waiting ---
@@ -350,34 +356,34 @@ class LogWriter:
 
         Raises: what has ended the writer. Cancellation: nothing changes.
         """
-        await self._pump.flush()
+        await self._committer.flush()
 
     def reserve(self, size_bytes: int) -> int:
         """Make sure that ``submit`` of ``size_bytes`` would be admitted now; return the seq it would get.
 
         Raises: Overloaded, NotWritten, Closed and what has ended the writer.
         """
-        if self._pump.shut is not None:
-            raise copy(self._pump.shut)
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
         cost = cost_of(size_bytes, 1)
-        if self._pump.room.is_crowded:
+        if self._committer.room.is_crowded:
             raise self._queue.overloaded(cost)
         self._queue.check_room(cost)
-        self._pump.reserve(size_bytes)
+        self._committer.reserve(size_bytes)
         return self._queue.next_seq
 
     async def _wait_for_room(self, size_bytes: int) -> None:
-        if self._pump.shut is None:
-            await self._pump.room.enter(size_bytes)
-        if self._pump.shut is not None:
-            raise copy(self._pump.shut)
+        if self._committer.shut is None:
+            await self._committer.room.enter(size_bytes)
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
 
     # --- state ---
 
     @property
     def visible(self) -> int:
         """The seq after the last entry that every reader is guaranteed to see."""
-        return self._pump.visible
+        return self._committer.visible
 
     @property
     def next_seq(self) -> int:
@@ -397,22 +403,22 @@ class LogWriter:
     @property
     def epoch(self) -> int:
         """This writer's epoch."""
-        return self._pump.epoch
+        return self._committer.epoch
 
     @property
     def ended_by(self) -> WoodpeckerError | None:
         """What has ended this writer, or None: then it takes appends until it is closed."""
-        return self._pump.error
+        return self._committer.error
 
     async def still_owner(self) -> bool:
         """Whether the log is still this writer's, by a read begun after the call. Raises: Unavailable."""
         self._check_process()
-        return await self._pump.chain.still_owner()
+        return await self._committer.chain.still_owner()
 
     def roll(self) -> None:
         """Begin a new segment soon, by the log's options as they are then. Appends go on meanwhile."""
         self._check_process()
-        self._pump.roll()
+        self._committer.roll()
 
     # --- ends ---
 
@@ -428,10 +434,10 @@ class LogWriter:
         """
         self._check_process()
         answers: dict[int, int | NotWritten | OutcomeUnknown] = {}
-        for doubt in self._pump.doubts:
-            segment = await self._pump.chain.find(doubt.segment_id, doubt.segment_seq)
+        for doubt in self._committer.doubts:
+            segment = await self._committer.chain.find(doubt.segment_id, doubt.segment_seq)
             for seq in range(doubt.first_seq, doubt.first_seq + doubt.count):
-                match judge(segment, token=self._pump.chain.owner.token, seq=seq):
+                match judge(segment, token=self._committer.chain.owner.token, seq=seq):
                     case Known.WRITTEN:
                         answers[seq] = seq
                     case Known.NOT_WRITTEN:
@@ -448,14 +454,18 @@ class LogWriter:
         Returns: the log's final next seq.
         """
         end = self._put_controls([EndLog()])
-        self._pump.shut = LogEnded(f"log {self.name!r} is being ended, and takes no more entries")
+        self._committer.shut = LogEnded(
+            f"log {self.name!r} is being ended, and takes no more entries"
+        )
         try:
             await end[0]
         finally:
             await self.close()
-        if self._pump.error is not None:  # the end stands, but the manifest does not say so yet
-            raise copy(self._pump.error)
-        return self._pump.visible
+        if (
+            self._committer.error is not None
+        ):  # the end stands, but the manifest does not say so yet
+            raise copy(self._committer.error)
+        return self._committer.visible
 
     async def close(self) -> None:
         """Drain, close the segment, let go. Idempotent; a writer that has ended just lets go.
@@ -469,18 +479,18 @@ class LogWriter:
         if self._closed is not None:
             await asyncio.shield(self._closed)
             return
-        self._closed = self._pump.loop.create_future()
+        self._closed = self._committer.loop.create_future()
         closed = Closed(f"log {self.name!r}: this writer is closed; open a new one")
-        self._pump.shut = self._pump.shut or closed
+        self._committer.shut = self._committer.shut or closed
         try:
-            await self._pump.close()
+            await self._committer.close()
         finally:
             self._closed.set_result(None)
 
     def on_fork(self) -> None:
         """In a forked child: this writer belongs to the parent, segment and tasks too."""
         self._foreign = Closed("this writer belongs to the process that opened it: open one here")
-        self._pump.error = self._pump.shut = self._foreign
+        self._committer.error = self._committer.shut = self._foreign
 
     def _check_process(self) -> None:
         if self._foreign is not None:

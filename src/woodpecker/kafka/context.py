@@ -54,7 +54,7 @@ class RequestContext:
     groups: Groups
     coordinator: Coordinator
     brokers: Brokers
-    guard: Authorizer
+    authorizer: Authorizer
     auto_create: bool = True
     limit_log: LimitLog = field(default_factory=LimitLog)
 

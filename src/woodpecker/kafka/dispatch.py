@@ -56,16 +56,16 @@ _ANSWERS: dict[type[Any], Answer] = {
 _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest)
 
 
-async def answer(tools: RequestContext, request: Request) -> object:
+async def answer(context: RequestContext, request: Request) -> object:
     """The body of the answer, ``Later`` or ``Silence``. Raises: HangUp."""
     if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
         return versions_offered(request)
     if (
-        tools.session.caller is None
+        context.session.principal is None
         and type(request.body) not in _BEFORE
-        and not tools.guard.is_open
-        and not login.by_certificate(tools)
+        and not context.authorizer.is_open
+        and not login.by_certificate(context)
     ):
-        login.note(tools, "connect to Kafka's port", "", refused="a request came before a login")
+        login.note(context, "connect to Kafka's port", "", refused="a request came before a login")
         raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
-    return await _ANSWERS[type(request.body)](tools, request.body)
+    return await _ANSWERS[type(request.body)](context, request.body)

@@ -93,10 +93,10 @@ class KafkaServer:
             bound.append(replace(listener, port=server.sockets[0].getsockname()[1]))
         return bound
 
-    async def serve(self, tools: RequestContext) -> None:
+    async def serve(self, context: RequestContext) -> None:
         """Answer from now on."""
-        self._tools = tools
-        self._unwatch = tools.guard.watch(self._look_again)
+        self._context = context
+        self._unwatch = context.authorizer.watch(self._look_again)
         for server in self._servers:
             await server.start_serving()
 
@@ -106,15 +106,15 @@ class KafkaServer:
         )
 
     def _answer_for(self, session: Session) -> Answer:
-        tools = replace(self._tools, session=session)
-        return functools.partial(answer, replace(tools, topics=SeenTopics(tools)))
+        context = replace(self._context, session=session)
+        return functools.partial(answer, replace(context, topics=SeenTopics(context)))
 
     def _look_again(self) -> None:
         """Who may have lost his right to be here goes; others only log in again."""
-        guard = self._tools.guard
+        authorizer = self._context.authorizer
         for connection in list(self._connections):
-            caller = connection.session.caller
-            if not (guard.is_open if caller is None else guard.is_current(caller)):
+            principal = connection.session.principal
+            if not (authorizer.is_open if principal is None else authorizer.is_current(principal)):
                 connection.close()
 
     @property

@@ -33,7 +33,7 @@ class Session:
     client: str = ""
     version: int = 0
     too_large: str = ""
-    caller: Principal | None = None
+    principal: Principal | None = None
     is_private: bool = False
     mechanism: str = ""
     scram: ScramLogin | None = None

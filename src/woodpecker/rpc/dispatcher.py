@@ -117,10 +117,10 @@ class Dispatcher:
 class DispatchResponder:
     """``Responder`` of one request."""
 
-    __slots__ = ("_desk", "_number", "_weight", "is_done")
+    __slots__ = ("_dispatcher", "_number", "_weight", "is_done")
 
-    def __init__(self, desk: Dispatcher, number: int, weight: int) -> None:
-        self._desk = desk
+    def __init__(self, dispatcher: Dispatcher, number: int, weight: int) -> None:
+        self._dispatcher = dispatcher
         self._number = number
         self._weight = weight
         self.is_done = False
@@ -133,8 +133,8 @@ class DispatchResponder:
             parts: Sequence[Buffer] = payload
         else:
             parts = (payload,) if len(payload) else ()
-        self._desk.send(message, self._number, parts)
-        self._desk.answered(self._weight)
+        self._dispatcher.send(message, self._number, parts)
+        self._dispatcher.answered(self._weight)
 
 
 def _refusal(error: Exception) -> RefusedReply:

@@ -280,8 +280,8 @@ class _Line:
         self._network = network
         self._snapped = snapped
         self._context = contextvars.copy_context()
-        self._desk = Dispatcher(server.handler, self._answer, self._relieved, Load())
-        self._parser = Parser(self._desk.allocate)
+        self._dispatcher = Dispatcher(server.handler, self._answer, self._relieved, Load())
+        self._parser = Parser(self._dispatcher.allocate)
         self.there = _Pipe(network, way, self._take, self._lost, server.context, self._is_full)
         self._back = _Pipe(network, way[::-1], received, self._lost, self._context, lambda: False)
         network.add(self)
@@ -294,7 +294,7 @@ class _Line:
         for pipe in (self.there, self._back):
             pipe.close()
         loop = asyncio.get_running_loop()
-        loop.call_soon(self._desk.close, context=self.there.context)
+        loop.call_soon(self._dispatcher.close, context=self.there.context)
         loop.call_soon(self._snapped, why, context=self._context)
 
     def go_on(self) -> None:
@@ -305,7 +305,7 @@ class _Line:
     def _take(self, data: bytes) -> None:
         try:
             for frame in self._parser.feed(data):
-                self._desk.take(frame)
+                self._dispatcher.take(frame)
         except Corrupt as error:
             self.snap(f"the node closed the connection: {error}")
 
@@ -316,7 +316,7 @@ class _Line:
         self._back.put(head, parts)
 
     def _is_full(self) -> bool:
-        return self._desk.unanswered_bytes > self._network.max_unanswered_bytes
+        return self._dispatcher.unanswered_bytes > self._network.max_unanswered_bytes
 
     def _relieved(self) -> None:
         self.there.go_on()

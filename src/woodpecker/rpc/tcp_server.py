@@ -52,7 +52,7 @@ class TcpServer:
         self._scratch = memoryview(bytearray(SCRATCH_BYTES))
         self._connections: dict[Connection, None] = {}
         self.starved: dict[Connection, None] = {}  # wait for the others' requests to be answered
-        self._porch = HandshakeLimiter(
+        self._handshakes = HandshakeLimiter(
             runtime, settings.max_half_open, settings.half_open_patience_ms
         )
         self._hellos: dict[asyncio.Task[None], None] = {}
@@ -153,7 +153,7 @@ class TcpServer:
     async def _accept(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            await self._porch.room()
+            await self._handshakes.room()
             try:
                 sock, peer = await loop.sock_accept(listener)
             except OSError as error:
@@ -162,12 +162,12 @@ class TcpServer:
                 continue
             task = self.runtime.spawn(self._admit(sock, peer[0]), "wire: hello")
             self._hellos[task] = None
-            self._porch.enter(task, peer[0])
+            self._handshakes.enter(task, peer[0])
             task.add_done_callback(self._hello_ended)
 
     def _hello_ended(self, task: asyncio.Task[None]) -> None:
         self._hellos.pop(task, None)
-        self._porch.leave(task)
+        self._handshakes.leave(task)
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a connection could not be admitted", "exception": task.exception()}
@@ -224,8 +224,8 @@ class Connection:
     def __init__(self, server: TcpServer, scratch: memoryview, host: str) -> None:
         self._server = server
         self._host = host
-        self._desk = Dispatcher(server.handler, self._send, self._relieved, server.load)
-        self.stream = Stream(self, server.settings, self._desk.allocate, scratch)
+        self._dispatcher = Dispatcher(server.handler, self._send, self._relieved, server.load)
+        self.stream = Stream(self, server.settings, self._dispatcher.allocate, scratch)
         self.stream.parser.max_meta_bytes = hello.MAX_HELLO_BYTES
         self.stream.parser.max_payload_bytes = 0
         self.greeted = asyncio.Event()  # or ended before
@@ -244,8 +244,11 @@ class Connection:
     def took(self, frame: Frame) -> None:
         """A request, or the hello."""
         if self.is_greeted:
-            self._desk.take(frame)
-            if self._desk.unanswered_bytes > self._max_unanswered_bytes or self._server.is_full:
+            self._dispatcher.take(frame)
+            if (
+                self._dispatcher.unanswered_bytes > self._max_unanswered_bytes
+                or self._server.is_full
+            ):
                 self.balance(has_payload=bool(frame.payload))
         elif isinstance(frame.message, Hello):
             self._took_hello(frame.message, frame.request_id)
@@ -258,7 +261,7 @@ class Connection:
 
     def broken(self, why: str, error: Exception | None) -> None:
         """Replies to what is still served are dropped."""
-        self._desk.close()
+        self._dispatcher.close()
         self._server.forget(self)
         self.greeted.set()
         self.closed.set()
@@ -267,7 +270,7 @@ class Connection:
         """Read on, or no further: see ``WireSettings``."""
         settings, server = self._server.settings, self._server
         has_enough = (
-            self._desk.unanswered_bytes > settings.max_unanswered_bytes
+            self._dispatcher.unanswered_bytes > settings.max_unanswered_bytes
             or self.stream.unsent_bytes > settings.max_unsent_bytes
         )
         is_starved = not has_enough and server.is_full and (has_payload or self.stream.is_paused)

@@ -80,12 +80,12 @@ class Member:
         env = client.environment
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
         records = StreamRecords(env.catalog.store, env.runtime)
-        self._ears = ReachabilityProbe(records, dialer, address, leads=self._leads)
+        self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         name = f"stream/{roles.node or COORDINATOR}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, name)
-        self.guard = Authorizer(keyring or Keyring(runtime=env.runtime), env.runtime)
-        self._trail = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
-        self.guard.on_event = self._trail.add
+        self.authorizer = Authorizer(keyring or Keyring(runtime=env.runtime), env.runtime)
+        self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
+        self.authorizer.on_event = self._audit_log.add
         self._access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
@@ -113,7 +113,7 @@ class Member:
                 dialer=dialer,
                 settings=settings,
                 observer=observer,
-                guard=self.guard,
+                authorizer=self.authorizer,
             )
 
     @property
@@ -126,12 +126,12 @@ class Member:
             manager=self.node,
             assignment=assignment,
             prove=self._prove,
-            reach=self._ears.answer,
-            guard=self.guard,
+            reach=self._probe.answer,
+            authorizer=self.authorizer,
         )
 
     def _leads(self) -> bool:
-        return self.coordinator is not None and self.coordinator.office is not None
+        return self.coordinator is not None and self.coordinator.leadership is not None
 
     async def _prove(self) -> Proven:
         try:
@@ -142,7 +142,7 @@ class Member:
 
     async def start(self) -> None:
         """Take part. Raises: Unavailable, OutcomeUnknown: the metadata store is away; try again."""
-        await self._access.start(self.guard.follow)
+        await self._access.start(self.authorizer.follow)
         if self.node is not None:
             await self.node.register()
         if self.coordinator is not None:
@@ -156,7 +156,7 @@ class Member:
             await self.node.stop()
         await self._dialer.end()
         await self._access.stop()
-        await self._trail.close()
+        await self._audit_log.close()
 
 
 class PchannelLogs:

@@ -53,7 +53,7 @@ async def busy_service():
         )
         await cluster.create(member, VCID + 1, retention_age_s=2)
         await write_for(20)
-        assert member.life.earliest > 0
+        assert member.leader.earliest > 0
         yield cluster, member, write_for
 
 
@@ -100,7 +100,7 @@ def during(monkeypatch, owner, name, *, before=None, after=None):
 async def test_checkpoints_that_turn_over_during_a_backup_stay_until_it_ends(tmp_path, monkeypatch):
     async with busy_service() as (cluster, member, write_for):
         during(monkeypatch, export._Export, "_write_segments", after=lambda: write_for(20))
-        earliest = member.life.earliest
+        earliest = member.leader.earliest
         await back_up(cluster, tmp_path)
         assert await cluster.log.earliest() == earliest
         await write_for(12)
@@ -108,7 +108,7 @@ async def test_checkpoints_that_turn_over_during_a_backup_stay_until_it_ends(tmp
         assert len(await cluster.log.objects.list("checkpoints/")) == 2
         assert len(await cluster.log.objects.list("offsets/")) == 1
     async with restored(tmp_path) as (copy, member):
-        assert VCID + 1 in member.life.line.fold.vchannels
+        assert VCID + 1 in member.leader.sequencer.fold.vchannels
         assert not await copy.log.is_held()
 
 
@@ -126,7 +126,7 @@ async def test_a_read_only_backup_succeeds_if_a_checkpoint_lasts(tmp_path):
     async with busy_service() as (cluster, _, _):
         await back_up(cluster, tmp_path, read_only=True)
     async with restored(tmp_path) as (_, member):
-        assert VCID + 1 in member.life.line.fold.vchannels
+        assert VCID + 1 in member.leader.sequencer.fold.vchannels
 
 
 @on_virtual_time
@@ -136,7 +136,7 @@ async def test_an_older_backup_whose_index_names_no_checkpoint_is_rescued(tmp_pa
     index = json.loads((tmp_path / "backup.json").read_text())
     (tmp_path / "backup.json").write_text(json.dumps({**index, "checkpoints": {}}))
     async with restored(tmp_path) as (_, member):
-        assert VCID + 1 in member.life.line.fold.vchannels
+        assert VCID + 1 in member.leader.sequencer.fold.vchannels
 
 
 @on_virtual_time
@@ -169,18 +169,18 @@ async def test_a_group_is_not_restored_beyond_the_end_of_a_partition(tmp_path):
         await (await produce(cluster, member)).put(b"a", b"b", b"c")
         # This is what the log of the group says if it is copied after those of its partitions.
         ahead = {VCID: Committed(offset=9, metadata="m"), VCID + 1: Committed(offset=0)}
-        await LedGroupLog(member.life).commit("billing", ahead)
+        await LedGroupLog(member.leader).commit("billing", ahead)
         await asyncio.sleep(3)
         await back_up(cluster, tmp_path)
     async with restored(tmp_path) as (copy, member):
         expected = ((VCID, Committed(offset=3, metadata="m")), (VCID + 1, Committed(offset=0)))
-        assert member.life.line.fold.groups["billing"].offsets == expected
+        assert member.leader.sequencer.fold.groups["billing"].offsets == expected
         # No owner may fall back to a checkpoint with the offsets as they were.
         record = (await copy.admin.load(CHECKPOINTS.key(copy.log.log_id))).record
         assert len(record.checkpoints) == 1
         await (await produce(copy, member)).put(b"d", b"e")
         successor = await copy.assign(await copy.node("n2"))
-        assert successor.line.fold.groups["billing"].offsets == expected
+        assert successor.sequencer.fold.groups["billing"].offsets == expected
 
 
 @pytest.mark.parametrize("is_older_backup", [False, True])
@@ -197,7 +197,7 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
 
         async def consume_more():
             await producer.put(b"b", b"c", b"d")
-            done = Position(member.life.line.acked, low=member.life.line.acked)
+            done = Position(member.leader.sequencer.acked, low=member.leader.sequencer.acked)
             await member.endpoint.call(requests.CommitCursor(**named, generation=1, done=done))
 
         during(monkeypatch, export._Export, "_write_segments", after=consume_more)
@@ -209,7 +209,7 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
 
             monkeypatch.setattr(export._Export, "_write_cursors", read_them_last)
         await back_up(cluster, tmp_path)
-        end = member.life.line.acked - 3
+        end = member.leader.sequencer.acked - 3
     async with restored(tmp_path) as (copy, member):
         state = await member.endpoint.call(requests.OpenCursor(**named, start=start, attach=False))
         assert state.done <= Position(end)

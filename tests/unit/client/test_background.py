@@ -311,7 +311,7 @@ async def test_a_sealed_object_goes_whose_segment_ended_empty_among_those_of_a_p
     world, log = await made(1)
     empty = (await log._manifest()).next_segment_id
     async with await log.open_writer() as writer:
-        await writer._pump.chain.open_next()
+        await writer._committer.chain.open_next()
     for _ in range(2):
         async with await log.open_writer() as writer:
             await writer.append(b"later")

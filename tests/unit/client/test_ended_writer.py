@@ -25,7 +25,7 @@ async def test_a_refusal_of_an_ended_writer_is_not_to_be_retried() -> None:
         log = await client.create_log("a")
         async with await log.open_writer() as writer:
             await writer.append(b"one")
-            writer._pump.end(wp.OutcomeUnknown("the disk failed"))
+            writer._committer.end(wp.OutcomeUnknown("the disk failed"))
             with pytest.raises(wp.NotWritten, match="open a new writer") as caught:
                 await writer.append(b"two")
             assert not caught.value.retryable

@@ -256,7 +256,7 @@ async def test_what_was_made_ready_with_a_node_that_died_since_is_made_anew():
         for _ in range(9):
             await writer.append(b"x")
         await asyncio.sleep(0.1)
-        assert writer._pump.chain._ahead is not None
+        assert writer._committer.chain._ahead is not None
         site.cluster.node(1).crash()
         await asyncio.sleep(0.02)
         for _ in range(3):
@@ -292,7 +292,7 @@ async def test_a_person_gives_up_what_lost_disks_held():
             site.cluster.node(number).crash()
             site.cluster.node(number).wipe()
             site.cluster.node(number).start()
-        await writer._pump.chain.current.abandon()  # type: ignore[union-attr]
+        await writer._committer.chain.current.abandon()  # type: ignore[union-attr]
         log = Log(site.env, NAME, LOG)
         with pytest.raises(Unavailable, match=r"came back|is gone.*accept-loss"):
             await log.open_writer()

@@ -183,7 +183,7 @@ async def test_who_is_overtaken_while_it_recovers_and_finds_its_segment_sealed_i
         await on_two(site)
         site.cluster.node(3).crash()
         pending = writer.submit(b"b")
-        own, recover = writer._pump.chain.owner.token, QuorumSegments.recover
+        own, recover = writer._committer.chain.owner.token, QuorumSegments.recover
         others = []
 
         async def gone(self, ref, *, token):

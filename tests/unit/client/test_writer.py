@@ -479,7 +479,7 @@ async def test_after_a_fork_the_child_is_refused_and_may_close():
     async with a_world() as world:
         writer = await world.writer()
         await writer.append(b"a")
-        parents = writer._pump.error
+        parents = writer._committer.error
         writer.on_fork()
         with pytest.raises(Closed):
             await writer.append(b"child")
@@ -494,8 +494,8 @@ async def test_after_a_fork_the_child_is_refused_and_may_close():
         requests = len(world.site().on_objects.requests)
         await writer.close()
         assert len(world.site().on_objects.requests) == requests, "the parent's segment is let be"
-        writer._pump.error = parents
-        await writer._pump.close()
+        writer._committer.error = parents
+        await writer._committer.close()
 
 
 @on_virtual_time
@@ -649,7 +649,7 @@ async def test_a_budget_spreads_blocks_over_the_month_but_a_burst_after_a_pause_
         assert loop.time() - began < 10
         for _ in range(386):
             await writer.append(b"a")
-        before, began = writer._pump.visible, loop.time()
+        before, began = writer._committer.visible, loop.time()
         while loop.time() - began < 600:
             writer.submit(b"b")
             await asyncio.sleep(0.05)

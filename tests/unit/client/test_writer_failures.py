@@ -221,7 +221,7 @@ async def test_a_bug_in_a_roll_ends_the_writer_and_hangs_nobody(monkeypatch):
         async def broken(register: object, **_options: object) -> None:
             raise RuntimeError("a bug")
 
-        monkeypatch.setattr(writer._pump.chain, "close_open", broken)
+        monkeypatch.setattr(writer._committer.chain, "close_open", broken)
         assert await writer.append(b"a") == 0
         await asyncio.sleep(1)
         answers = await outcomes(writer.append(b"b"), writer.flush())

@@ -43,7 +43,7 @@ async def address(log, rules):
             groups=log,
             coordinator=coordinator,
             brokers=log,
-            guard=Authorizer(Keyring(runtime=runtime), runtime, rules),
+            authorizer=Authorizer(Keyring(runtime=runtime), runtime, rules),
         )
     )
     yield f"{bound.host}:{bound.port}"

@@ -145,7 +145,7 @@ class Service:
         ask = functools.partial(ask_home, env)
         groups = LedGroups(self.node, self.records, env.routing.owner, ask)
         self.server = KafkaServer(self.runtime)
-        self.tools = RequestContext(
+        self.context = RequestContext(
             session=Session(listener="", host=""),
             runtime=self.runtime,
             topics=ChannelTopics(env),
@@ -153,7 +153,7 @@ class Service:
             groups=groups,
             coordinator=Coordinator(self.runtime, groups),
             brokers=self,
-            guard=service._member.guard,
+            authorizer=service._member.authorizer,
         )
 
     def all(self, listener):
@@ -167,7 +167,7 @@ class Service:
 
     async def read(self, topic, index=0):
         """Every record that a consumer gets from the start of the partition."""
-        partition = await self.tools.partitions.open(topic, index)
+        partition = await self.context.partitions.open(topic, index)
         found, offset = [], await partition.start_offset()
         while offset < partition.end:
             for one in (await partition.fetch(offset, 1 << 20, 1_000)).batches:
@@ -193,17 +193,17 @@ class Service:
     async def set_quota(self, names, **limits):
         access = AccessRecords(self.records, self.runtime)
         rules = await access.change(lambda old: users.with_quota(old, names, Quota(**limits)))
-        self.tools.guard.follow(rules)
+        self.context.authorizer.follow(rules)
 
 
 @asynccontextmanager
 async def service_on(store):
     async with Standalone(store) as inner, inner.connect() as native:
         service = Service(store, inner, native)
-        tools = service.tools
-        tools.groups.start()
-        tools.coordinator.start()
-        await service.server.serve(tools)
+        context = service.context
+        context.groups.start()
+        context.coordinator.start()
+        await service.server.serve(context)
         for turn in itertools.count():
             owners = service.node.owners.values()
             if sum(one.serving is not None for one in owners) >= standalone.PCHANNELS:
@@ -214,8 +214,8 @@ async def service_on(store):
             yield service
         finally:
             await service.server.close()
-            await tools.coordinator.close()
-            await tools.groups.close()
+            await context.coordinator.close()
+            await context.groups.close()
 
 
 def a_store():

@@ -81,8 +81,10 @@ async def test_a_topic_stored_with_both_settings_is_repaired_after_an_upgrade():
             assert await values(service) == [[b"old"], [b"old"]]
             assert await service.connect().settings("t") == COMPACT
             assert (await service.native.open_channel("t")).retention_age_s is None
-            lives = [owner.serving for owner in service.node.owners.values()]
-            channels = [one for life in lives for one in life.line.fold.vchannels.values()]
+            leaders = [owner.serving for owner in service.node.owners.values()]
+            channels = [
+                one for leader in leaders for one in leader.sequencer.fold.vchannels.values()
+            ]
             assert [one.retention_age_s for one in channels] == [None, None]
 
 
@@ -100,11 +102,11 @@ async def test_nothing_is_hidden_or_trimmed_before_the_repair():
         trimmed = {
             channel.name: owner.serving.earliest > 0
             for owner in service.node.owners.values()
-            for channel in owner.serving.line.fold.vchannels.values()
+            for channel in owner.serving.sequencer.fold.vchannels.values()
         }
         assert trimmed == {"t": False, "t:1": False, "plain": True}
         # A broker of the new version has not seen the topic before.
-        service.tools.partitions._led.clear()
+        service.context.partitions._led.clear()
         assert await values(service) == [[b"old", b"new", b"new", b"new"]] * 2
 
 
@@ -115,7 +117,7 @@ async def test_the_coordinator_corrects_what_an_older_broker_asks_for():
         request = CreateChannel(
             name="t", request="r", retention_age_s=2, attributes=attributes, partitions=2
         )
-        made = await service.tools.topics._ask(request, "create")
+        made = await service.context.topics._ask(request, "create")
         assert made.retention_age_s is None
         assert await service.connect().settings("t") == COMPACT
 
@@ -148,7 +150,7 @@ async def test_retention_is_described_exactly_as_it_was_given(value):
 async def test_the_longest_retention_that_the_release_stored_is_described_as_a_long():
     async with a_service() as service:
         request = CreateChannel(name="t", request="r", retention_age_s=9223372036854776)
-        await service.tools.topics._ask(request, "create")
+        await service.context.topics._ask(request, "create")
         assert await service.connect().settings("t") == {"retention.ms": str(2**63 - 1)}
 
 
@@ -168,8 +170,8 @@ async def test_setting_compact_undoes_an_interrupted_change_to_delete(monkeypatc
             patch.setattr(Changes, "_tell_leader", crash_at_the_first_partition)
             assert (await client.alter("t", {"cleanup.policy": "delete"})).error_code
         await client.alter("t", {"cleanup.policy": "compact"})
-        lives = [owner.serving for owner in service.node.owners.values()]
-        channels = [one for life in lives for one in life.line.fold.vchannels.values()]
+        leaders = [owner.serving for owner in service.node.owners.values()]
+        channels = [one for leader in leaders for one in leader.sequencer.fold.vchannels.values()]
         assert [one.retention_age_s for one in channels] == [None, None]
 
 
@@ -186,6 +188,6 @@ async def test_messages_that_are_shown_again_can_be_fetched_from_the_log(change)
         await client.alter("t", change)
         await asyncio.sleep(15)
         async with asyncio.timeout(10):
-            partition = await service.tools.partitions.open("t", 0)
+            partition = await service.context.partitions.open("t", 0)
             assert (await partition.fetch(0, 1 << 20, 1_000)).batches
         assert await service.values("t") == sent

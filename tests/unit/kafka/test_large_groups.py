@@ -67,12 +67,15 @@ async def test_only_the_changes_to_a_large_generation_are_written():
         ([], [1]),
     ]
     async with a_service() as service:
-        log = service.tools.groups.log_of("g")
+        log = service.context.groups.log_of("g")
         for number, (wanted, records) in enumerate(steps):
-            generation, seq = Generation(number=number, members=tuple(wanted)), log.life.line.acked
+            generation, seq = (
+                Generation(number=number, members=tuple(wanted)),
+                log.leader.sequencer.acked,
+            )
             await log.record("g", generation)
             assert log.groups["g"].generation == generation
-            assert log.life.line.acked - seq in records
+            assert log.leader.sequencer.acked - seq in records
 
 
 @on_virtual_time
@@ -98,7 +101,7 @@ async def test_a_record_that_is_refused_does_not_poison_the_group(monkeypatch, c
 
     async with a_service() as service:
         with monkeypatch.context() as patch:
-            patch.setattr(service.tools.groups.log_of("g"), "record", refuse)
+            patch.setattr(service.context.groups.log_of("g"), "record", refuse)
             assert (await join(service.connect())).error_code == Error.INVALID_REQUEST
         assert "this record cannot be written" in caplog.text
         assert (await join(service.connect())).error_code == Error.NONE

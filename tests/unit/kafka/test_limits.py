@@ -100,7 +100,7 @@ async def test_such_a_batch_that_is_already_stored_does_not_break_lookups_by_tim
     async with a_service() as service:
         client = service.connect()
         await client.create("t")
-        partition = await service.tools.partitions.open("t", 0)
+        partition = await service.context.partitions.open("t", 0)
         await partition.produce(NewBatch(data=bomb, count=65, newest_ms=1_000), Connection())
         await client.produce("t", batch(b"later", time_ms=2_000))
         found = [await client.offset("t", time_ms) for time_ms in (500, 1_500)]

@@ -110,7 +110,7 @@ async def test_log_append_time_replaces_the_times_of_the_producer():
         assert now_ms <= times[0] < times[2] < now_ms + 2_000
         assert [record.time_ms for record in await service.read("t")] == times
         assert (await client.offset("t", times[0] + 1)).offset == 2
-        partition = await service.tools.partitions.open("t", 0)
+        partition = await service.context.partitions.open("t", 0)
         stored = (await partition.fetch(0, 1, 0)).batches[0].data
         assert kafka_records.check(memoryview(stored)).attributes == 0x08, "with a right checksum"
 

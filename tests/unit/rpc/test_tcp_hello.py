@@ -214,11 +214,11 @@ async def test_the_address_with_most_silent_connections_gives_way():
     async def silent():
         await asyncio.Event().wait()
 
-    porch = HandshakeLimiter(RUNTIME, most=3, patience_ms=0)
+    handshakes = HandshakeLimiter(RUNTIME, most=3, patience_ms=0)
     tasks = [asyncio.create_task(silent()) for _ in range(3)]
     for task, host in zip(tasks, ("alone", "busy", "busy"), strict=True):
-        porch.enter(task, host)
-    await porch.room()
+        handshakes.enter(task, host)
+    await handshakes.room()
     await asyncio.gather(tasks[1], return_exceptions=True)
     assert [task.cancelled() for task in tasks] == [False, True, False]
     for task in tasks:

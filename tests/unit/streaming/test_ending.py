@@ -74,9 +74,9 @@ async def test_an_event_after_the_trail_was_closed_goes_to_the_process_log(
     tmp_path, caplog, refused
 ):
     async with wp.connect(str(tmp_path), background=False) as client:
-        trail = AuditLog(client, SystemRuntime(), "n0")
-        await trail.close()
+        audit_log = AuditLog(client, SystemRuntime(), "n0")
+        await audit_log.close()
         before = asyncio.all_tasks()
-        trail.add(Event(who="ann", what="delete channel", name="orders", refused=refused))
+        audit_log.add(Event(who="ann", what="delete channel", name="orders", refused=refused))
         assert asyncio.all_tasks() == before
     assert "orders" in caplog.text

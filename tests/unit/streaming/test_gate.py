@@ -26,7 +26,7 @@ GIVEN: dict[str, Any] = {
 }  # fmt: skip
 
 
-def guard_with(*grants: str) -> Authorizer:
+def authorizer_with(*grants: str) -> Authorizer:
     """Of the user ann, who may read and manage the names given."""
     rights = [users.make_grant(right, names) for right in ("read", "manage") for names in grants]
     rules = users.with_user(Rules(), "ann", grants=rights)
@@ -45,10 +45,10 @@ async def answer(request: Any) -> Any:
     return "done"
 
 
-async def ask(guard: Authorizer, request: Any, who: Who = ANN) -> Any:
-    caller = Principal(who=who)
-    PRINCIPAL.set(caller)
-    return await ask_as(guard, caller, request, answer)
+async def ask(authorizer: Authorizer, request: Any, who: Who = ANN) -> Any:
+    principal = Principal(who=who)
+    PRINCIPAL.set(principal)
+    return await ask_as(authorizer, principal, request, answer)
 
 
 def made(kind: type[Any]) -> Any:
@@ -69,30 +69,30 @@ def made(kind: type[Any]) -> Any:
 @on_virtual_time
 async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) -> None:
     """A request that is new passes only when somebody has said who may ask it."""
-    guard = guard_with("a.*")
+    authorizer = authorizer_with("a.*")
     assert kind not in JUDGED_THERE
     try:
-        found = await ask(guard, made(kind))
+        found = await ask(authorizer, made(kind))
     except Refused as error:
         assert error.refusal.kind in (ErrorCode.DENIED, ErrorCode.NOT_FOUND)  # noqa: PT017  some are answered
     else:
         assert kind in (requests.Locate, requests.ListChannels, requests.GetBroadcast)
         assert "b." not in str(found)
-    assert await ask(guard, made(kind), MEMBER)
+    assert await ask(authorizer, made(kind), MEMBER)
 
 
 @on_virtual_time
 async def test_a_list_has_what_one_may_know_of() -> None:
-    async def names(guard: Authorizer, **asked: Any) -> list[str]:
-        found = await ask(guard, requests.ListChannels(**asked))
+    async def names(authorizer: Authorizer, **asked: Any) -> list[str]:
+        found = await ask(authorizer, requests.ListChannels(**asked))
         return [channel.name for channel in found.channels]
 
     both = ["a.x", "a.x:1", "a.y"]
-    assert await names(guard_with("a.*")) == both
-    assert await names(guard_with("a.*"), prefix="a.y") == ["a.y"]
-    assert await names(guard_with("a.x", "b.x")) == ["a.x", "a.x:1", "b.x", "b.x:1"]
-    assert await names(guard_with("a.x", "a.*"), limit=1) == ["a.x"]
-    assert await names(guard_with()) == []
+    assert await names(authorizer_with("a.*")) == both
+    assert await names(authorizer_with("a.*"), prefix="a.y") == ["a.y"]
+    assert await names(authorizer_with("a.x", "b.x")) == ["a.x", "a.x:1", "b.x", "b.x:1"]
+    assert await names(authorizer_with("a.x", "a.*"), limit=1) == ["a.x"]
+    assert await names(authorizer_with()) == []
 
 
 @pytest.mark.parametrize("request_", [requests.ListChannels(), requests.Locate(names=("a.x",))])

@@ -25,8 +25,8 @@ def guarded(served):
         assign=serve, discover=serve, produce=serve, consume=serve, status=serve
     )
     runtime = VirtualRuntime()
-    guard = Authorizer(Keyring(runtime=runtime), runtime, users.with_user(Rules(), "ann"))
-    return Services(handler=server, manager=server, assignment=server, guard=guard)
+    authorizer = Authorizer(Keyring(runtime=runtime), runtime, users.with_user(Rules(), "ann"))
+    return Services(handler=server, manager=server, assignment=server, authorizer=authorizer)
 
 
 @on_virtual_time

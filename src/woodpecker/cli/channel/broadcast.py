@@ -11,7 +11,7 @@ from typer.core import TyperGroup
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.cli.common.stream_session import with_desk
+from woodpecker.cli.common.stream_session import with_admin
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.stream_session import AdminClient
@@ -75,12 +75,12 @@ def list_broadcasts(ctx: typer.Context) -> None:
     """List unfinished broadcasts: pending ones, and parked ones that need a decision."""
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> list[BroadcastInfo]:
+    async def work(admin: AdminClient) -> list[BroadcastInfo]:
         from woodpecker.streaming.requests import ListBroadcasts
 
-        return list((await desk.ask(ListBroadcasts(), "list broadcasts")).broadcasts)
+        return list((await admin.ask(ListBroadcasts(), "list broadcasts")).broadcasts)
 
-    found = with_desk(session, work)
+    found = with_admin(session, work)
     if session.is_json:
         print_json([asdict(each) for each in found])
     else:
@@ -116,10 +116,10 @@ def _ask(
 ) -> None:
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> BroadcastInfo:
-        return await desk.ask(request, what, changes=changes)
+    async def work(admin: AdminClient) -> BroadcastInfo:
+        return await admin.ask(request, what, changes=changes)
 
-    found = with_desk(session, work)
+    found = with_admin(session, work)
     if session.is_json:
         print_json(asdict(found))
         return

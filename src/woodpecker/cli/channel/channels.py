@@ -14,7 +14,7 @@ from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.completion import channel_names
 from woodpecker.cli.common.output import print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_desk, with_streaming
+from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
 from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound
@@ -122,20 +122,20 @@ def list_channels(
     """List the channels."""
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> list[Channel]:
+    async def work(admin: AdminClient) -> list[Channel]:
         from woodpecker.streaming.requests import ListChannels
 
         found: list[Channel] = []
         while True:
             after = found[-1].name if found else ""
-            page = await desk.ask(
+            page = await admin.ask(
                 ListChannels(prefix=prefix, start_after=after, limit=PAGE), "list channels"
             )
             found += page.channels
             if not page.more:
                 return found
 
-    found = with_desk(session, work)
+    found = with_admin(session, work)
     if sizes:
         print_sizes(session, [_facts(info) for info in found])
     elif session.is_json:
@@ -149,23 +149,23 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     """Show a channel: its pchannel, read point and cursors."""
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> dict[str, Any]:
+    async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats
         from woodpecker.streaming.core.records import partition_name
         from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
         from woodpecker.streaming.requests import GetReadPoint, ListCursors, Locate
 
-        info = await desk.channel(name)
+        info = await admin.channel(name)
         what = f"describe channel {name!r}"
         parts = [info]
         if info.partitions > 1:
             names = [partition_name(name, number) for number in range(1, info.partitions)]
-            parts += (await desk.ask(Locate(names=names), what)).channels
+            parts += (await admin.ask(Locate(names=names), what)).channels
         points = [GetReadPoint(pchannel=one.pchannel, vcid=one.vcid) for one in parts]
-        asked = (desk.ask_owner(point.pchannel, point, what) for point in points)
+        asked = (admin.ask_owner(point.pchannel, point, what) for point in points)
         first, *others = await asyncio.gather(*asked)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
-        listed = await desk.ask_owner(info.pchannel, cursors, what)
+        listed = await admin.ask_owner(info.pchannel, cursors, what)
         place, settings = first.position, settings_of(info.attributes, info.retention_age_s)
         return {
             **_facts(info),
@@ -177,7 +177,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "own_bytes": sum(one.own_bytes for one in (first, *others)),
         }
 
-    found = with_desk(session, work)
+    found = with_admin(session, work)
     if session.is_json:
         print_json(found)
         return

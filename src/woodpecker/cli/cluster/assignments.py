@@ -11,7 +11,7 @@ from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.cli.common.stream_session import with_desk
+from woodpecker.cli.common.stream_session import with_admin
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.stream_session import AdminClient
@@ -45,17 +45,17 @@ def _group() -> None:
     return
 
 
-async def cluster_state(desk: AdminClient) -> ClusterState:
+async def cluster_state(admin: AdminClient) -> ClusterState:
     """What the coordinator knows of the service."""
     from woodpecker.streaming.requests import DescribeCluster
 
-    return await desk.ask(DescribeCluster(), "describe the cluster")
+    return await admin.ask(DescribeCluster(), "describe the cluster")
 
 
 def status(ctx: typer.Context) -> None:
     """Show the coordinator, the nodes, and what pchannels wait for."""
     session: Session = ctx.obj
-    state = with_desk(session, cluster_state)
+    state = with_admin(session, cluster_state)
     if session.is_json:
         print_json(asdict(state))
         return
@@ -91,7 +91,7 @@ def node_state(is_alive: bool, draining: bool, frozen: bool) -> str:
 def list_assignments(ctx: typer.Context) -> None:
     """List the pchannels: term, owner, state and load of each."""
     session: Session = ctx.obj
-    state = with_desk(session, cluster_state)
+    state = with_admin(session, cluster_state)
     if session.is_json:
         print_json([asdict(each) for each in state.pchannels])
     else:
@@ -181,10 +181,10 @@ def add(
 def _do(ctx: typer.Context, request: Request[Any], what: str, said: str) -> None:
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> None:
-        await desk.ask(request, what, changes=True)
+    async def work(admin: AdminClient) -> None:
+        await admin.ask(request, what, changes=True)
 
-    with_desk(session, work)
+    with_admin(session, work)
     if session.is_json:
         print_json({"done": asdict(request)})  # type: ignore[call-overload]  # all are dataclasses
     else:
@@ -201,16 +201,16 @@ def describe_transaction(
     """Show the state of a transaction: open, committed, aborted or unknown."""
     session: Session = ctx.obj
 
-    async def work(desk: AdminClient) -> TransactionState:
+    async def work(admin: AdminClient) -> TransactionState:
         from woodpecker.streaming.requests import DescribeTransaction
 
-        info = await desk.channel(name)
+        info = await admin.channel(name)
         request = DescribeTransaction(
             pchannel=info.pchannel, producer=producer, epoch=epoch, txn_number=number
         )
-        return await desk.ask_owner(info.pchannel, request, f"describe transaction {number}")
+        return await admin.ask_owner(info.pchannel, request, f"describe transaction {number}")
 
-    found = with_desk(session, work)
+    found = with_admin(session, work)
     if session.is_json:
         print_json(asdict(found))
     else:

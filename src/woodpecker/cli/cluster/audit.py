@@ -93,7 +93,7 @@ async def events(client: Client, start: datetime, *, follow: bool) -> AsyncItera
 
 async def note(client: Client, what: str) -> None:
     """Who runs this command has done that."""
-    from woodpecker.streaming.auth.audit import open_trail
+    from woodpecker.streaming.auth.audit import open_audit_log
     from woodpecker.streaming.core.events import Event, written
 
     try:
@@ -102,7 +102,7 @@ async def note(client: Client, what: str) -> None:
         who = f"somebody@{socket.gethostname()}"
     event = Event(who=who, what=what, at_us=client.environment.runtime.now_us())
     try:
-        writer = await open_trail(client, COMMANDS)
+        writer = await open_audit_log(client, COMMANDS)
         try:
             await writer.append(written(event))
         finally:

@@ -43,7 +43,7 @@ async def open_ports(
 
 async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     """Where other machines reach a member that lets in whoever comes; "": nowhere."""
-    from woodpecker.cli.common.stream_session import work_with_desk
+    from woodpecker.cli.common.stream_session import work_with_admin
     from woodpecker.rpc.credentials import parse_address
     from woodpecker.server.console.origin_check import is_loopback
     from woodpecker.streaming.requests import ListChannels
@@ -54,8 +54,8 @@ async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     stranger = replace(access, secret=b"", secret_file=None, key="", key_file=None)
     try:
         async with asyncio.timeout(TRY_S):
-            await work_with_desk(
-                remote, stranger, lambda desk: desk.ask(ListChannels(limit=1), "look around")
+            await work_with_admin(
+                remote, stranger, lambda admin: admin.ask(ListChannels(limit=1), "look around")
             )
     except (WoodpeckerError, TimeoutError):
         return ""

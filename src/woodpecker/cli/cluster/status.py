@@ -143,7 +143,7 @@ async def _promise(client: Client, cluster: Cluster, segments: dict[str, Segment
 async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> ClusterState | None:
     """What the coordinator knows; None: no member answers, so nobody could relay the question."""
     from woodpecker.cli.cluster.assignments import cluster_state
-    from woodpecker.cli.common.stream_session import access_from_store, work_with_desk
+    from woodpecker.cli.common.stream_session import access_from_store, work_with_admin
 
     addresses = [member["address"] for member in cluster.members if member["answers"]]
     if not addresses:
@@ -151,7 +151,7 @@ async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> Clu
     try:
         access = await access_from_store(client, session.access)
         async with asyncio.timeout(5):
-            return await work_with_desk(addresses, access, cluster_state)
+            return await work_with_admin(addresses, access, cluster_state)
     except (WoodpeckerError, TimeoutError):
         return None
 
@@ -312,14 +312,14 @@ async def _alter(client: Client, cluster: Cluster, kind: Kind) -> None:
 
 async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) -> None:
     """Until no open segment is of another kind. Raises: Unavailable: some are left; repeat it."""
-    from woodpecker.cli.common.stream_session import way_from_store, work_with_desk
+    from woodpecker.cli.common.stream_session import way_from_store, work_with_admin
     from woodpecker.errors import Unavailable
 
     by_log = {record.log: record.name for record in cluster.pchannels}
     runtime = client.environment.runtime
     until_ms = runtime.monotonic_ms() + MODE_TIMEOUT_MS
 
-    async def work(desk: AdminClient) -> None:
+    async def work(admin: AdminClient) -> None:
         shown = -1
         while True:
             segments = await open_segments(client, cluster)
@@ -338,13 +338,13 @@ async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) 
                     f"{shown} of {len(by_log)} pchannels still write in their old mode",
                     file=sys.stderr,
                 )
-            await _ask_to_roll(desk, [by_log[log] for log in left])
+            await _ask_to_roll(admin, [by_log[log] for log in left])
             await runtime.sleep_ms(LOOK_MS)
 
-    await work_with_desk(*await way_from_store(client, session.access), work)
+    await work_with_admin(*await way_from_store(client, session.access), work)
 
 
-async def _ask_to_roll(desk: AdminClient, pchannels: Sequence[str]) -> None:
+async def _ask_to_roll(admin: AdminClient, pchannels: Sequence[str]) -> None:
     """Asking again does no harm. Raises: Unavailable."""
     from woodpecker.streaming.requests import Roll
 
@@ -352,7 +352,7 @@ async def _ask_to_roll(desk: AdminClient, pchannels: Sequence[str]) -> None:
 
     async def ask(pchannel: str) -> None:
         async with gate:
-            await desk.ask_owner(
+            await admin.ask_owner(
                 pchannel, Roll(pchannel=pchannel), f"change the mode of {pchannel}"
             )
 

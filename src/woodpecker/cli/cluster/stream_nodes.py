@@ -123,15 +123,15 @@ async def _status(record: NodeRecord, dialer: Dialer) -> NodeStatus | None:
 
 async def drain(session: Session, client: Client, node: str, *, on: bool, wait: bool) -> NodeInfo:
     """Drain a node, or take it back. Raises: NotFound, Unavailable."""
-    from woodpecker.cli.common.stream_session import way_from_store, work_with_desk
+    from woodpecker.cli.common.stream_session import way_from_store, work_with_admin
     from woodpecker.streaming.requests import Drain
 
-    async def work(desk: AdminClient) -> NodeInfo:
+    async def work(admin: AdminClient) -> NodeInfo:
         request = Drain(node=node, draining=on)
-        info = await desk.ask(request, f"drain node {node}", changes=True)
-        return await _watch(desk, node) if wait and on else info
+        info = await admin.ask(request, f"drain node {node}", changes=True)
+        return await _watch(admin, node) if wait and on else info
 
-    return await work_with_desk(*await way_from_store(client, session.access), work)
+    return await work_with_admin(*await way_from_store(client, session.access), work)
 
 
 async def forget(session: Session, client: Client, node: str) -> None:
@@ -161,14 +161,14 @@ async def forget(session: Session, client: Client, node: str) -> None:
         raise InvalidRequest(lives) from None
 
 
-async def _watch(desk: AdminClient, node: str) -> NodeInfo:
+async def _watch(admin: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
     from woodpecker.cli.cluster.assignments import cluster_state
     from woodpecker.runtime.runtime import SystemRuntime
 
     runtime, shown = SystemRuntime(), ""
     while True:
-        found = [info for info in (await cluster_state(desk)).nodes if info.node == node]
+        found = [info for info in (await cluster_state(admin)).nodes if info.node == node]
         if not found:
             raise NotFound(f"no streaming node {node!r} is known to the coordinator")
         info = found[0]

@@ -57,17 +57,17 @@ def with_streaming(
     return run(main())
 
 
-def with_desk(session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
+def with_admin(session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
     """Run ``work`` with the means to ask coordinator and owners."""
 
     async def main() -> T:
         way = await way_to_service(session)
-        return await work_with_desk(*way, work, is_named=_is_named(session))
+        return await work_with_admin(*way, work, is_named=_is_named(session))
 
     return run(main())
 
 
-async def work_with_desk(
+async def work_with_admin(
     addresses: list[str],
     access: Access,
     work: Callable[[AdminClient], Awaitable[T]],
@@ -81,11 +81,11 @@ async def work_with_desk(
     runtime = SystemRuntime()
     dialer = make_dialer(runtime, access)
     try:
-        desk = AdminClient(dialer, addresses, runtime)
+        admin = AdminClient(dialer, addresses, runtime)
         try:
-            return await _telling(work(desk), desk.routing, is_named=is_named)
+            return await _telling(work(admin), admin.routing, is_named=is_named)
         finally:
-            await desk.close()
+            await admin.close()
     finally:
         await dialer.close()
 

@@ -60,18 +60,18 @@ _MEANING = {
 _Place = tuple[Resource, str, Pattern]
 
 
-async def describe(tools: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse:
+async def describe(context: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse:
     """All that fit the question, for those who may operate the service."""
-    guard = tools.guard
-    if guard.is_open or guard.rules is None:
+    authorizer = context.authorizer
+    if authorizer.is_open or authorizer.rules is None:
         text = "there are no users: see `woodpecker user`"
         return DescribeAclsResponse(error_code=Error.SECURITY_DISABLED, error_message=text)
-    refusal = guard.refusal(Right.OPERATE, "", tools.session.caller or Principal())
+    refusal = authorizer.refusal(Right.OPERATE, "", context.session.principal or Principal())
     if refusal is not None:
-        note(tools, "list grants", "", refused=refusal.message)
+        note(context, "list grants", "", refused=refusal.message)
         code = Error.CLUSTER_AUTHORIZATION_FAILED
         return DescribeAclsResponse(error_code=code, error_message=refusal.message)
-    return DescribeAclsResponse(resources=list(found(guard.rules, request)))
+    return DescribeAclsResponse(resources=list(found(authorizer.rules, request)))
 
 
 def found(rules: Rules, asked: DescribeAclsRequest) -> Iterator[AclResource]:

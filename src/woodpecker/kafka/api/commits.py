@@ -55,20 +55,20 @@ def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:
 # --------------------------------------------------------------------------------------- commits
 
 
-async def commit(tools: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse:
+async def commit(context: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse:
     """Durable when it is answered."""
     asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
     errors: dict[tuple[str, int], Error] = {}
     offsets: dict[int, Committed] = {}
     try:
-        known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
-        denied = {topic.name: topic_error(tools, topic.name) for topic in request.topics}
+        known = _vcids(await context.topics.find([topic.name for topic in request.topics]))
+        denied = {topic.name: topic_error(context, topic.name) for topic in request.topics}
         for name, one in asked:
             key = (name, one.partition_index)
             errors[key] = denied[name] or _commit_error(key, one, known)
             if not errors[key]:
                 offsets[known[key]] = _committed(one)
-        error = await _write(tools, request, offsets)
+        error = await _write(context, request, offsets)
     except Refused as refused:
         error = group_error_of(refused)
     return OffsetCommitResponse(topics=_errors(request.topics, errors, error))
@@ -93,13 +93,13 @@ def _committed(one: CommittedPartition) -> Committed:
 
 
 async def _write(
-    tools: RequestContext, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
+    context: RequestContext, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
 ) -> Error:
     """Raises: Refused."""
     if not request.group_id:
         return Error.INVALID_GROUP_ID
-    check_group(tools, request.group_id)
-    running = tools.coordinator.find(request.group_id)
+    check_group(context, request.group_id)
+    running = context.coordinator.find(request.group_id)
     member, instance = request.member_id, request.group_instance_id or ""
     generation = request.generation_id_or_member_epoch
     if generation >= 0:  # a commit is a sign of life
@@ -136,26 +136,26 @@ def _errors(
     ]
 
 
-async def fetch(tools: RequestContext, request: OffsetFetchRequest) -> Later:
+async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
     """What was committed; without topics: all of it. Nothing committed is offset -1 and no error.
 
     Any member answers, and goes on asking while a home moves or the store is away: after an error librdkafka would
     stay in the group, never ask again and read nothing. Heartbeats behind this request count meanwhile.
     """
-    task = tools.runtime.spawn(_fetch(tools, request), "kafka committed offsets")
+    task = context.runtime.spawn(_fetch(context, request), "kafka committed offsets")
     return Later(iter([task]), task.result)
 
 
-async def _fetch(tools: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
-    until_ms, attempt = tools.runtime.monotonic_ms() + PATIENCE_MS, 0
+async def _fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
+    until_ms, attempt = context.runtime.monotonic_ms() + PATIENCE_MS, 0
     while True:
         try:
-            return await _look_up(tools, request)
+            return await _look_up(context, request)
         except Refused as refused:
-            if refused.reason not in PASSING or tools.runtime.monotonic_ms() >= until_ms:
+            if refused.reason not in PASSING or context.runtime.monotonic_ms() >= until_ms:
                 return _unknown(request, group_error_of(refused))
         attempt += 1
-        await tools.runtime.sleep_ms(delay_ms(attempt, tools.runtime.random()))
+        await context.runtime.sleep_ms(delay_ms(attempt, context.runtime.random()))
 
 
 def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
@@ -165,18 +165,20 @@ def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
     )
 
 
-async def _look_up(tools: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
+async def _look_up(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
     """Raises: Refused."""
-    check_group(tools, request.group_id)
+    check_group(context, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     if request.topics is None:
-        topics = await tools.topics.list()
+        topics = await context.topics.list()
     else:
-        topics = await tools.topics.find(list(asked))
-    offsets = await tools.groups.committed(request.group_id)
-    vcids = _vcids([topic for topic in topics if is_readable(tools, topic.name)])
+        topics = await context.topics.find(list(asked))
+    offsets = await context.groups.committed(request.group_id)
+    vcids = _vcids([topic for topic in topics if is_readable(context, topic.name)])
     # A topic that is hidden from the client is answered like one that does not exist: without an offset.
-    errors = {topic.name: topic_error(tools, topic.name) for topic in topics if topic.name in asked}
+    errors = {
+        topic.name: topic_error(context, topic.name) for topic in topics if topic.name in asked
+    }
     if request.topics is None:
         for (name, index), vcid in vcids.items():
             if vcid in offsets:
@@ -213,15 +215,15 @@ def _fetched(
 # -------------------------------------------------------------------------------- administration
 
 
-async def list_groups(tools: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
+async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
     """Those at home here; clients ask every broker."""
-    groups, caller = [], tools.session.caller or Principal()
-    access = GroupAccess(tools)
+    groups, principal = [], context.session.principal or Principal()
+    access = GroupAccess(context)
     try:
         await access.load()
     except Refused as refused:
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
-    for name, running, home in tools.coordinator.all():
+    for name, running, home in context.coordinator.all():
         known = home.groups.get(name)
         kind = "" if running is None else running.group.protocol_type
         if not kind and known is not None and known.generation is not None:
@@ -229,21 +231,21 @@ async def list_groups(tools: RequestContext, _: ListGroupsRequest) -> ListGroups
         is_there = known is not None or (running is not None and running.group.members)
         members = Group() if running is None else running.group
         is_shown = is_there and not access.is_hidden(members, known)
-        if is_shown and tools.guard.group_refusal(name, caller) is None:
+        if is_shown and context.authorizer.group_refusal(name, principal) is None:
             groups.append(ListedGroup(group_id=name, protocol_type=kind))
     return ListGroupsResponse(groups=groups)
 
 
 async def describe_groups(
-    tools: RequestContext, request: DescribeGroupsRequest
+    context: RequestContext, request: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
     """One that is not there is dead, as Kafka says, and so is one that is hidden from the client."""
-    groups, access = [], GroupAccess(tools)
+    groups, access = [], GroupAccess(context)
     for name in request.groups:
         try:
-            check_group(tools, name)
+            check_group(context, name)
             await access.load()
-            running = tools.coordinator.find(name)
+            running = context.coordinator.find(name)
             await running.log.prove()
             groups.append(_described(name, running, access))
         except Refused as refused:
@@ -279,24 +281,24 @@ def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
 
 
 async def delete_groups(
-    tools: RequestContext, request: DeleteGroupsRequest
+    context: RequestContext, request: DeleteGroupsRequest
 ) -> DeleteGroupsResponse:
     """Only groups without members."""
-    results, access = [], GroupAccess(tools)
+    results, access = [], GroupAccess(context)
     for name in request.groups_names:
         try:
-            error = await _delete(tools, name, access)
+            error = await _delete(context, name, access)
         except Refused as refused:
             error = group_error_of(refused)
         results.append(DeletedGroup(group_id=name, error_code=error))
     return DeleteGroupsResponse(results=results)
 
 
-async def _delete(tools: RequestContext, name: str, access: GroupAccess) -> Error:
-    running = await _proven(tools, name, access)
+async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:
+    running = await _proven(context, name, access)
     stored = running.log.groups.get(name)
     if not access.reads_all(running.group, stored):
-        note(tools, "delete group", name, refused="it reads topics that this user may not read")
+        note(context, "delete group", name, refused="it reads topics that this user may not read")
         is_hidden = access.is_hidden(running.group, stored)
         return Error.GROUP_ID_NOT_FOUND if is_hidden else Error.GROUP_AUTHORIZATION_FAILED
     if running.group.members:
@@ -304,51 +306,51 @@ async def _delete(tools: RequestContext, name: str, access: GroupAccess) -> Erro
     if stored is None:
         return Error.GROUP_ID_NOT_FOUND
     await running.log.forget(name)
-    tools.coordinator.forget(name)
-    note(tools, "delete group", name)
+    context.coordinator.forget(name)
+    note(context, "delete group", name)
     return Error.NONE
 
 
-async def _proven(tools: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
+async def _proven(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
     """The group as it surely is now. Await nothing between looking at it and changing it. Raises: Refused."""
-    check_group(tools, name)
+    check_group(context, name)
     await access.load()
-    await tools.coordinator.find(name).log.prove()
-    return tools.coordinator.find(name)
+    await context.coordinator.find(name).log.prove()
+    return context.coordinator.find(name)
 
 
 async def delete_offsets(
-    tools: RequestContext, request: OffsetDeleteRequest
+    context: RequestContext, request: OffsetDeleteRequest
 ) -> OffsetDeleteResponse:
     """Committed offsets of some partitions, in topics to which no member of the group subscribes."""
-    name, access = request.group_id, GroupAccess(tools)
+    name, access = request.group_id, GroupAccess(context)
     try:
-        known = _vcids(await tools.topics.find([topic.name for topic in request.topics]))
-        running = await _proven(tools, name, access)
+        known = _vcids(await context.topics.find([topic.name for topic in request.topics]))
+        running = await _proven(context, name, access)
         group, stored = running.group, running.log.groups.get(name)
         if (stored is None and not group.members) or access.is_hidden(group, stored):
             return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
         if group.members and group.protocol_type != CONSUMER:
             return OffsetDeleteResponse(error_code=Error.NON_EMPTY_GROUP)
-        errors = _deletion_errors(tools, request, group, known)
+        errors = _deletion_errors(context, request, group, known)
         allowed = [key for key, error in errors.items() if not error]
         await running.log.forget(name, [known[key] for key in allowed])
     except Refused as refused:
         return OffsetDeleteResponse(error_code=group_error_of(refused))
     for topic in sorted({topic for topic, _ in allowed}):
-        note(tools, f"delete offsets in {topic} of group", name)
+        note(context, f"delete offsets in {topic} of group", name)
     return OffsetDeleteResponse(topics=_errors(request.topics, errors, Error.NONE))
 
 
 def _deletion_errors(
-    tools: RequestContext,
+    context: RequestContext,
     request: OffsetDeleteRequest,
     group: Group,
     known: Mapping[tuple[str, int], int],
 ) -> dict[tuple[str, int], Error]:
     errors = {}
     for topic in request.topics:
-        error = topic_error(tools, topic.name)
+        error = topic_error(context, topic.name)
         if not error and is_subscribed(group, topic.name):
             error = Error.GROUP_SUBSCRIBED_TO_TOPIC
         for one in topic.partitions:

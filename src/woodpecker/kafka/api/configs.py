@@ -39,7 +39,7 @@ OF_BROKERS = {
 
 
 async def describe_configs(
-    tools: RequestContext, request: DescribeConfigsRequest
+    context: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
     """Of topics and brokers."""
     results = []
@@ -48,7 +48,7 @@ async def describe_configs(
             resource_type=asked.resource_type, resource_name=asked.resource_name
         )
         try:
-            answer.configs = await _settings(tools, asked, synonyms=request.include_synonyms)
+            answer.configs = await _settings(context, asked, synonyms=request.include_synonyms)
         except Refused as error:
             answer.error_code, answer.error_message = error_of(error), error.message
         results.append(answer)
@@ -56,17 +56,17 @@ async def describe_configs(
 
 
 async def _settings(
-    tools: RequestContext, asked: AskedResource, *, synonyms: bool
+    context: RequestContext, asked: AskedResource, *, synonyms: bool
 ) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
-        topic = await _topic(tools, asked.resource_name)
+        topic = await _topic(context, asked.resource_name)
         shown = _shown(SETTINGS, topic.settings, OF_TOPIC)
         reasons = caveats(topic.settings, topic.active)
         for one in shown:
             if one.name in reasons:
                 one.documentation = f"Not enforced: {reasons[one.name]}."
     elif asked.resource_type == BROKER:
-        given = {"auto.create.topics.enable": str(tools.auto_create).lower()}
+        given = {"auto.create.topics.enable": str(context.auto_create).lower()}
         shown = _shown(OF_BROKERS, given, OF_BROKER)
         for one in shown:
             one.read_only = True
@@ -79,8 +79,8 @@ async def _settings(
     return chosen
 
 
-async def _topic(tools: RequestContext, name: str) -> Topic:
-    found = await tools.topics.find([name])
+async def _topic(context: RequestContext, name: str) -> Topic:
+    found = await context.topics.find([name])
     if not found:
         raise Refused(Reason.GONE, f"there is no topic {name}")
     return found[0]
@@ -103,7 +103,7 @@ def _shown(
 
 
 async def change_configs(
-    tools: RequestContext, request: ChangeConfigsRequest
+    context: RequestContext, request: ChangeConfigsRequest
 ) -> AlterConfigsResponse:
     """Change single settings; the others stay."""
     responses = []
@@ -113,7 +113,7 @@ async def change_configs(
         )
         try:
             changes = {one.name: _changed(one) for one in resource.configs}
-            await _configure(tools, answer, changes, validate_only=request.validate_only)
+            await _configure(context, answer, changes, validate_only=request.validate_only)
         except Refused as error:
             answer.error_code, answer.error_message = error_of(error), error.message
         responses.append(answer)
@@ -128,7 +128,7 @@ def _changed(change: SettingChange) -> str | None:
 
 
 async def alter_configs(
-    tools: RequestContext, request: AlterConfigsRequest
+    context: RequestContext, request: AlterConfigsRequest
 ) -> AlterConfigsResponse:
     """Change all settings; what is not named goes back to its default."""
     responses = []
@@ -139,10 +139,10 @@ async def alter_configs(
         try:
             changes: dict[str, str | None] = {}
             if resource.resource_type == TOPIC:
-                topic = await _topic(tools, resource.resource_name)
+                topic = await _topic(context, resource.resource_name)
                 changes = dict.fromkeys(topic.settings)
             changes |= {one.name: one.value for one in resource.configs}
-            await _configure(tools, answer, changes, validate_only=request.validate_only)
+            await _configure(context, answer, changes, validate_only=request.validate_only)
         except Refused as error:
             answer.error_code, answer.error_message = error_of(error), error.message
         responses.append(answer)
@@ -150,7 +150,7 @@ async def alter_configs(
 
 
 async def _configure(
-    tools: RequestContext,
+    context: RequestContext,
     answer: AlteredResourceResponse,
     changes: Mapping[str, str | None],
     *,
@@ -161,7 +161,9 @@ async def _configure(
         raise Refused(Reason.INVALID, text)
     name = answer.resource_name
     # A topic that is not found is refused by ``configure``, which also tells the audit trail.
-    for topic in [await _topic(tools, name)] if validate_only else await tools.topics.find([name]):
+    for topic in (
+        [await _topic(context, name)] if validate_only else await context.topics.find([name])
+    ):
         check(changes, topic.settings)
     if not validate_only:
-        warn_of_caveats(await tools.topics.configure(name, changes), changes)
+        warn_of_caveats(await context.topics.configure(name, changes), changes)

@@ -41,10 +41,10 @@ class _Asked:
     is_due: bool = True
 
 
-async def fetch(tools: RequestContext, request: FetchRequest) -> FetchResponse:
+async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
     """Whole batches of all partitions asked for, in their order; sessions are declined by their id 0."""
     asked = [_Asked(topic.topic, one) for topic in request.topics for one in topic.partitions]
-    look = _Look(tools, request, asked)
+    look = _Look(context, request, asked)
     try:
         await look.run()
     finally:
@@ -63,12 +63,12 @@ async def fetch(tools: RequestContext, request: FetchRequest) -> FetchResponse:
 class _Look:
     """Looks until there is enough, something is wrong, or the time is over."""
 
-    def __init__(self, tools: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
-        self._tools = tools
+    def __init__(self, context: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
+        self._context = context
         self._asked = asked
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._min_bytes = min(request.min_bytes, self._max_bytes)
-        now = tools.runtime.monotonic_ms()
+        now = context.runtime.monotonic_ms()
         self._deadline = now + min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
         self._size = 0  # of all that was found
         self._more = asyncio.Event()
@@ -82,7 +82,7 @@ class _Look:
                 if one.is_due:
                     one.is_due = False
                     await self._look_at(one)
-            left_ms = self._deadline - self._tools.runtime.monotonic_ms()
+            left_ms = self._deadline - self._context.runtime.monotonic_ms()
             if self._is_enough() or left_ms <= 0:
                 return
             self._watch()
@@ -104,11 +104,11 @@ class _Look:
         room = self._max_bytes - others
         if room <= 0:
             return
-        left_ms = max(self._deadline - self._tools.runtime.monotonic_ms(), FETCH_WAIT_MS)
+        left_ms = max(self._deadline - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
         try:
             if one.partition is None:
                 one.partition = await open_partition(
-                    self._tools, Right.READ, one.topic, one.asked.partition
+                    self._context, Right.READ, one.topic, one.asked.partition
                 )
             one.error = _epoch_error(one)
             if one.error:
@@ -117,7 +117,7 @@ class _Look:
             one.found = await one.partition.fetch(one.asked.fetch_offset, size, int(left_ms))
         except Refused as error:
             one.error = fetch_error_of(error)
-            self._tools.warn(one.topic, one.error, error.message)
+            self._context.warn(one.topic, one.error, error.message)
             return
         one.size = sum(len(batch.data) for batch in one.found.batches)
         if one.size > room and others:

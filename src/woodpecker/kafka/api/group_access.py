@@ -19,15 +19,15 @@ from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
 
 
-def is_readable(tools: RequestContext, topic: str) -> bool:
+def is_readable(context: RequestContext, topic: str) -> bool:
     """Whether the client may read the topic."""
-    return refusal(tools, Right.READ, topic) is None
+    return refusal(context, Right.READ, topic) is None
 
 
-def topic_error(tools: RequestContext, topic: str) -> Error:
+def topic_error(context: RequestContext, topic: str) -> Error:
     """The error for a client that asks for offsets in a topic which it may not read; the refusal is audited."""
     try:
-        check(tools, Right.READ, topic)
+        check(context, Right.READ, topic)
     except Refused as refused:
         return error_of(refused)
     return Error.NONE
@@ -36,16 +36,16 @@ def topic_error(tools: RequestContext, topic: str) -> Error:
 class GroupAccess:
     """The decisions of one request. Call ``load`` first; nothing else waits."""
 
-    def __init__(self, tools: RequestContext) -> None:
-        self._tools = tools
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
         # Only the grant "*" fits the name "*". Members and clients of an open service pass too.
-        self._is_unlimited = is_readable(tools, "*")
+        self._is_unlimited = is_readable(context, "*")
         self._names: dict[int, str] | None = None
 
     async def load(self) -> None:
         """Find out which topic each vcid belongs to, since offsets are stored by vcid. Raises: Refused."""
         if self._names is None and not self._is_unlimited:
-            topics = self._tools.topics
+            topics = self._context.topics
             found = await (topics.unfiltered if isinstance(topics, SeenTopics) else topics).list()
             self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
@@ -54,7 +54,7 @@ class GroupAccess:
         if self._is_unlimited:
             return False
         topics = {*_subscribed(group), *self._committed(stored)}
-        return bool(topics) and not any(is_readable(self._tools, topic) for topic in topics)
+        return bool(topics) and not any(is_readable(self._context, topic) for topic in topics)
 
     def reads_all(self, group: Group, stored: StoredGroup | None) -> bool:
         """Whether the client may read every topic of the group."""
@@ -73,7 +73,7 @@ class GroupAccess:
         ]
 
     def _reads(self, topics: set[str] | frozenset[str]) -> bool:
-        return all(is_readable(self._tools, topic) for topic in topics)
+        return all(is_readable(self._context, topic) for topic in topics)
 
     def _committed(self, stored: StoredGroup | None) -> set[str]:
         """Offsets in topics that were deleted protect nothing."""
@@ -82,24 +82,24 @@ class GroupAccess:
         return {self._names[vcid] for vcid, _ in offsets if vcid in self._names}
 
 
-async def check_newcomer(tools: RequestContext, name: str, member_id: str) -> None:
+async def check_newcomer(context: RequestContext, name: str, member_id: str) -> None:
     """Keep a client from joining a running group that is hidden from it, and from removing its members.
 
     As the group's leader it would learn the topics of the others and could leave them without partitions.
     Raises: Refused: DENIED, NOT_LEADER, LATER.
     """
-    group = tools.coordinator.find(name).group
-    if not group.members or member_id in group.members or is_readable(tools, "*"):
+    group = context.coordinator.find(name).group
+    if not group.members or member_id in group.members or is_readable(context, "*"):
         return
     # The usual case is decided by the first member, without listing topics.
-    if any(is_readable(tools, topic) for topic in _subscribed(group)):
+    if any(is_readable(context, topic) for topic in _subscribed(group)):
         return
-    access = GroupAccess(tools)
+    access = GroupAccess(context)
     await access.load()
-    running = tools.coordinator.find(name)
+    running = context.coordinator.find(name)
     if access.is_hidden(running.group, running.log.groups.get(name)):
         text = "its members read only topics that this user may not read: choose another group.id"
-        note(tools, "use group", name, refused=text)
+        note(context, "use group", name, refused=text)
         raise Refused(Reason.DENIED, text)
 
 

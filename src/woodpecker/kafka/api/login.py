@@ -34,9 +34,9 @@ PLAIN = "PLAIN"
 # ----------------------------------------------------------------------------------------- login
 
 
-async def begin(tools: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
     """Which ways there are."""
-    session = tools.session
+    session = context.session
     offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
     session.mechanism = request.mechanism if request.mechanism in offered else ""
     session.scram = None
@@ -46,93 +46,97 @@ async def begin(tools: RequestContext, request: SaslHandshakeRequest) -> SaslHan
 
 
 async def authenticate(
-    tools: RequestContext, request: SaslAuthenticateRequest
+    context: RequestContext, request: SaslAuthenticateRequest
 ) -> SaslAuthenticateResponse | Last:
     """A client's next message; a wrong one ends the connection."""
-    if not tools.session.mechanism:
+    if not context.session.mechanism:
         text = "a login begins with its mechanism"
         return Last(
             SaslAuthenticateResponse(error_code=Error.ILLEGAL_SASL_STATE, error_message=text)
         )
     try:
-        text = _answer(tools, bytes(request.auth_bytes).decode())
+        text = _answer(context, bytes(request.auth_bytes).decode())
     except (refusals.Refused, UnicodeDecodeError) as error:
-        note(tools, "log in to Kafka's port", "", refused=str(error))
+        note(context, "log in to Kafka's port", "", refused=str(error))
         code = Error.SASL_AUTHENTICATION_FAILED
         return Last(SaslAuthenticateResponse(error_code=code, error_message=str(error)))
-    if tools.session.scram is None:  # the login is complete
-        tools.session.is_bare = False
+    if context.session.scram is None:  # the login is complete
+        context.session.is_bare = False
     return SaslAuthenticateResponse(auth_bytes=text.encode())
 
 
-def by_certificate(tools: RequestContext) -> bool:
+def by_certificate(context: RequestContext) -> bool:
     """Log the client in as the user whom its certificate names. Returns: whether there is such a user."""
     with suppress(refusals.Refused):
-        tools.session.caller = tools.guard.admit("", "", names=tools.session.certified)
-    return tools.session.caller is not None
+        context.session.principal = context.authorizer.admit(
+            "", "", names=context.session.certified
+        )
+    return context.session.principal is not None
 
 
-def _answer(tools: RequestContext, text: str) -> str:
+def _answer(context: RequestContext, text: str) -> str:
     """Raises: refusals.Refused."""
-    session, guard = tools.session, tools.guard
+    session, authorizer = context.session, context.authorizer
     if session.mechanism == PLAIN:
         name, key = [*text.split("\0"), "", "", ""][1:3]
-        session.caller = guard.plain(name, key)
+        session.principal = authorizer.plain(name, key)
         return ""
     if session.scram is None:
-        session.scram = guard.scram(session.mechanism, text)
+        session.scram = authorizer.scram(session.mechanism, text)
         return session.scram.text
     login, session.scram = session.scram, None
-    session.caller, last = login.finish(text)
+    session.principal, last = login.finish(text)
     return last
 
 
 # ---------------------------------------------------------------------------------------- rights
 
 
-def refusal(tools: RequestContext, right: Right, topic: str) -> Refused | None:
+def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None:
     """Why the client may not do that; None: he may."""
-    found = tools.guard.refusal(right, topic, tools.session.caller or Principal())
+    found = context.authorizer.refusal(right, topic, context.session.principal or Principal())
     if found is None:
         return None
     reasons = {refusals.ErrorCode.NOT_FOUND: Reason.GONE, refusals.ErrorCode.DENIED: Reason.DENIED}
     return Refused(reasons.get(found.kind, Reason.LATER), found.message)
 
 
-def check(tools: RequestContext, right: Right, topic: str) -> None:
+def check(context: RequestContext, right: Right, topic: str) -> None:
     """Raises: Refused: DENIED; GONE: as far as he may know."""
-    found = refusal(tools, right, topic)
+    found = refusal(context, right, topic)
     if found is not None:
-        note(tools, right, topic, refused=found.message)
+        note(context, right, topic, refused=found.message)
         raise found
 
 
-def check_group(tools: RequestContext, group: str) -> None:
+def check_group(context: RequestContext, group: str) -> None:
     """Raises: Refused: DENIED: he may not use that group of consumers."""
-    found = tools.guard.group_refusal(group, tools.session.caller or Principal())
+    found = context.authorizer.group_refusal(group, context.session.principal or Principal())
     if found is not None:
-        note(tools, "use group", group, refused=found.message)
+        note(context, "use group", group, refused=found.message)
         raise Refused(Reason.DENIED, found.message)
 
 
-def note(tools: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
+def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
     """For the audit trail."""
-    caller = replace(tools.session.caller or Principal(), host=tools.session.host)
-    tools.guard.note(what, topic, caller=caller, refused=refused)
+    principal = replace(context.session.principal or Principal(), host=context.session.host)
+    context.authorizer.note(what, topic, principal=principal, refused=refused)
 
 
-async def open_partition(tools: RequestContext, right: Right, topic: str, index: int) -> Partition:
+async def open_partition(
+    context: RequestContext, right: Right, topic: str, index: int
+) -> Partition:
     """The partition, for a client who has the right. Raises: Refused."""
-    check(tools, right, topic)
-    return await tools.partitions.open(topic, index)
+    check(context, right, topic)
+    return await context.partitions.open(topic, index)
 
 
 class SeenTopics:
     """Topics as one client sees them, and may change them: a ``Topics`` before the one of the service."""
 
-    def __init__(self, tools: RequestContext) -> None:
-        self._tools = tools
-        self._topics = tools.topics
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
+        self._topics = context.topics
 
     @property
     def unfiltered(self) -> Topics:
@@ -146,28 +150,28 @@ class SeenTopics:
         return self._seen(await self._topics.find(names))
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
-        check(self._tools, Right.MANAGE, name)
+        check(self._context, Right.MANAGE, name)
         made = await self._topics.create(name, partitions, settings)
-        note(self._tools, "create topic", name)
+        note(self._context, "create topic", name)
         return made
 
     async def delete(self, name: str) -> None:
-        check(self._tools, Right.MANAGE, name)
+        check(self._context, Right.MANAGE, name)
         await self._topics.delete(name)
-        note(self._tools, "delete topic", name)
+        note(self._context, "delete topic", name)
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        check(self._tools, Right.MANAGE, name)
+        check(self._context, Right.MANAGE, name)
         grown = await self._topics.grow(name, partitions)
-        note(self._tools, "change topic", name)
+        note(self._context, "change topic", name)
         return grown
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        check(self._tools, Right.MANAGE, name)
+        check(self._context, Right.MANAGE, name)
         changed = await self._topics.configure(name, settings)
-        note(self._tools, "change topic", name)
+        note(self._context, "change topic", name)
         return changed
 
     def _seen(self, topics: Iterable[Topic]) -> Sequence[Topic]:
-        why = ((topic, refusal(self._tools, Right.READ, topic.name)) for topic in topics)
+        why = ((topic, refusal(self._context, Right.READ, topic.name)) for topic in topics)
         return [topic for topic, no in why if no is None or no.reason is not Reason.GONE]

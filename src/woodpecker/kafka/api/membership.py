@@ -39,7 +39,7 @@ Answer = TypeVar("Answer", Joined, Synced, Error)
 
 
 async def find_coordinator(
-    tools: RequestContext, request: FindCoordinatorRequest
+    context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
     """Where a group is at home. Transactions have no coordinator: Java's clients say so at once."""
     if request.key_type != GROUP:
@@ -47,37 +47,37 @@ async def find_coordinator(
             error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             error_message="transactions of Kafka are not supported",
         )
-    until_ms = tools.runtime.monotonic_ms() + MOVE_MS
+    until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
-        answer = await _find_home(tools, request.key)
+        answer = await _find_home(context, request.key)
         is_moving = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
-        if not is_moving or tools.runtime.monotonic_ms() >= until_ms:
+        if not is_moving or context.runtime.monotonic_ms() >= until_ms:
             return answer
-        await tools.runtime.sleep_ms(LOOK_MS)
+        await context.runtime.sleep_ms(LOOK_MS)
 
 
-async def _find_home(tools: RequestContext, group: str) -> FindCoordinatorResponse:
+async def _find_home(context: RequestContext, group: str) -> FindCoordinatorResponse:
     try:
-        check_group(tools, group)
-        node = await tools.groups.coordinator(group)
+        check_group(context, group)
+        node = await context.groups.coordinator(group)
     except Refused as error:
         return FindCoordinatorResponse(
             error_code=group_error_of(error), error_message=error.message
         )
-    for broker in tools.brokers.all(tools.session.listener):
+    for broker in context.brokers.all(context.session.listener):
         # The map names a dead member for some seconds. franz-go gives up where it is sent there twice.
-        if broker.node == node and await tools.brokers.answers(node):
+        if broker.node == node and await context.brokers.answers(node):
             return FindCoordinatorResponse(
                 node_id=broker.number, host=broker.host, port=broker.port
             )
     return FindCoordinatorResponse(error_code=Error.COORDINATOR_NOT_AVAILABLE)
 
 
-async def join_group(tools: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse:
+async def join_group(context: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse:
     """Answered when all have joined."""
-    session, instance = tools.session, request.group_instance_id or ""
+    session, instance = context.session, request.group_instance_id or ""
     rebalance_ms = request.rebalance_timeout_ms
-    fresh_id = f"{instance or session.client}-{tools.runtime.token()}"
+    fresh_id = f"{instance or session.client}-{context.runtime.token()}"
 
     def make(call: int) -> Join:
         return Join(
@@ -95,7 +95,7 @@ async def join_group(tools: RequestContext, request: JoinGroupRequest) -> JoinGr
         )
 
     joined = await _ask(
-        tools, request.group_id, make, lambda error: Joined(error=error), request.member_id
+        context, request.group_id, make, lambda error: Joined(error=error), request.member_id
     )
     return JoinGroupResponse(
         error_code=joined.error,
@@ -111,7 +111,7 @@ async def join_group(tools: RequestContext, request: JoinGroupRequest) -> JoinGr
 
 
 async def _ask(
-    tools: RequestContext,
+    context: RequestContext,
     group: str,
     make: Callable[[int], Join | Sync | Beat | Leave],
     failed: Callable[[Error], Answer],
@@ -121,15 +121,15 @@ async def _ask(
     if not group:
         return failed(Error.INVALID_GROUP_ID)
     try:
-        check_group(tools, group)
+        check_group(context, group)
         if changing is not None:
-            await check_newcomer(tools, group, changing)
-        return await tools.coordinator.find(group).ask(make)  # type: ignore[return-value]
+            await check_newcomer(context, group, changing)
+        return await context.coordinator.find(group).ask(make)  # type: ignore[return-value]
     except Refused as error:
         return failed(group_error_of(error))
 
 
-async def sync_group(tools: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
+async def sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
     """The member's part, once the leader has divided."""
 
     def make(call: int) -> Sync:
@@ -141,11 +141,11 @@ async def sync_group(tools: RequestContext, request: SyncGroupRequest) -> SyncGr
             assignments={one.member_id: one.assignment for one in request.assignments},
         )
 
-    synced = await _ask(tools, request.group_id, make, lambda error: Synced(error=error))
+    synced = await _ask(context, request.group_id, make, lambda error: Synced(error=error))
     return SyncGroupResponse(error_code=synced.error, assignment=synced.assignment)
 
 
-async def heartbeat(tools: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
+async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
     """A sign of life; its answer tells of a rebalance."""
 
     def make(call: int) -> Beat:
@@ -156,13 +156,13 @@ async def heartbeat(tools: RequestContext, request: HeartbeatRequest) -> Heartbe
             generation=request.generation_id,
         )
 
-    return HeartbeatResponse(error_code=await _ask(tools, request.group_id, make, Error))
+    return HeartbeatResponse(error_code=await _ask(context, request.group_id, make, Error))
 
 
-async def leave_group(tools: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:
+async def leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:
     """One member, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
-    members = [await _leave(tools, request.group_id, one) for one in leaving]
+    members = [await _leave(context, request.group_id, one) for one in leaving]
     errors = [one.error_code for one in members]
     if request.members:
         # Clients look for a new coordinator only if the whole request has that error.
@@ -171,7 +171,7 @@ async def leave_group(tools: RequestContext, request: LeaveGroupRequest) -> Leav
     return LeaveGroupResponse(error_code=error, members=members)
 
 
-async def _leave(tools: RequestContext, group: str, leaving: LeavingMember) -> LeftMember:
+async def _leave(context: RequestContext, group: str, leaving: LeavingMember) -> LeftMember:
     def make(call: int) -> Leave:
         instance = leaving.group_instance_id or ""
         return Leave(call=call, member=leaving.member_id, instance=instance)
@@ -179,5 +179,5 @@ async def _leave(tools: RequestContext, group: str, leaving: LeavingMember) -> L
     return LeftMember(
         member_id=leaving.member_id,
         group_instance_id=leaving.group_instance_id,
-        error_code=await _ask(tools, group, make, Error, leaving.member_id),
+        error_code=await _ask(context, group, make, Error, leaving.member_id),
     )

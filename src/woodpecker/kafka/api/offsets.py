@@ -27,12 +27,12 @@ from woodpecker.streaming.core.access import Right
 LATEST, EARLIEST = -1, -2
 
 
-async def list_offsets(tools: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
+async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
     """The end, the beginning, or the first record of a time or later."""
     topics = []
     for topic in request.topics:
         partitions = [
-            await _offset(tools, topic.name, one.partition_index, one.timestamp)
+            await _offset(context, topic.name, one.partition_index, one.timestamp)
             for one in topic.partitions
         ]
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
@@ -40,11 +40,11 @@ async def list_offsets(tools: RequestContext, request: ListOffsetsRequest) -> Li
 
 
 async def _offset(
-    tools: RequestContext, topic: str, index: int, time_ms: int
+    context: RequestContext, topic: str, index: int, time_ms: int
 ) -> ListOffsetsPartitionResponse:
     answer = ListOffsetsPartitionResponse(partition_index=index)
     try:
-        partition = await open_partition(tools, Right.READ, topic, index)
+        partition = await open_partition(context, Right.READ, topic, index)
         answer.leader_epoch = partition.leader_epoch
         if time_ms == LATEST:
             answer.offset = await partition.end_offset()
@@ -57,25 +57,27 @@ async def _offset(
             answer.leader_epoch = found.leader_epoch
     except Refused as error:
         answer.error_code = code = error_of(error)
-        tools.warn(topic, code, error.message)
+        context.warn(topic, code, error.message)
     return answer
 
 
-async def leader_epochs(tools: RequestContext, request: LeaderEpochRequest) -> LeaderEpochResponse:
+async def leader_epochs(
+    context: RequestContext, request: LeaderEpochRequest
+) -> LeaderEpochResponse:
     """Nothing acknowledged is ever cut off: each epoch ends where the log ends."""
     topics = []
     for topic in request.topics:
-        partitions = [await _epoch_end(tools, topic.topic, one) for one in topic.partitions]
+        partitions = [await _epoch_end(context, topic.topic, one) for one in topic.partitions]
         topics.append(LeaderEpochTopicResponse(topic=topic.topic, partitions=partitions))
     return LeaderEpochResponse(topics=topics)
 
 
 async def _epoch_end(
-    tools: RequestContext, topic: str, asked: LeaderEpochPartition
+    context: RequestContext, topic: str, asked: LeaderEpochPartition
 ) -> EpochEndOffset:
     answer = EpochEndOffset(partition=asked.partition)
     try:
-        partition = await open_partition(tools, Right.READ, topic, asked.partition)
+        partition = await open_partition(context, Right.READ, topic, asked.partition)
         if asked.leader_epoch > partition.leader_epoch:
             answer.error_code = Error.UNKNOWN_LEADER_EPOCH
         else:
@@ -87,7 +89,7 @@ async def _epoch_end(
 
 
 async def delete_records(
-    tools: RequestContext, request: DeleteRecordsRequest
+    context: RequestContext, request: DeleteRecordsRequest
 ) -> DeleteRecordsResponse:
     """Nothing below an offset is shown any more."""
     topics = []
@@ -97,10 +99,10 @@ async def delete_records(
             answer = DeleteRecordsPartitionResponse(partition_index=one.partition_index)
             try:
                 partition = await open_partition(
-                    tools, Right.MANAGE, topic.name, one.partition_index
+                    context, Right.MANAGE, topic.name, one.partition_index
                 )
                 answer.low_watermark = await partition.delete_records(one.offset)
-                note(tools, "delete records of", f"{topic.name}:{one.partition_index}")
+                note(context, "delete records of", f"{topic.name}:{one.partition_index}")
             except Refused as error:
                 answer.error_code = error_of(error)
             partitions.append(answer)

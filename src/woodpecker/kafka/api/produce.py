@@ -54,11 +54,11 @@ class _Begun(Struct):
     append_time_ms: int = -1
 
 
-async def produce(tools: RequestContext, request: ProduceRequest) -> Later:
+async def produce(context: RequestContext, request: ProduceRequest) -> Later:
     """Hand all batches to the log; the answer comes later."""
-    limited = await _limited(tools, request)
+    limited = await _limited(context, request)
     if limited:
-        await _wait_for_quotas(tools, limited)
+        await _wait_for_quotas(context, limited)
     begun = []
     for topic in request.topic_data:
         for partition in topic.partition_data:
@@ -66,23 +66,23 @@ async def produce(tools: RequestContext, request: ProduceRequest) -> Later:
             begun.append(one)
             if request.acks not in (0, *DURABLE):
                 one.error = Error.INVALID_REQUIRED_ACKS
-            elif tools.session.too_large:
-                one.error, one.message = Error.MESSAGE_TOO_LARGE, tools.session.too_large
+            elif context.session.too_large:
+                one.error, one.message = Error.MESSAGE_TOO_LARGE, context.session.too_large
             else:
-                await _begin(tools, one, partition)
+                await _begin(context, one, partition)
     waits = (one.offset for one in reversed(begun) if one.offset is not None)
-    return Later(waits, partial(_finish, tools, request.acks, begun, _throttle_ms(limited)))
+    return Later(waits, partial(_finish, context, request.acks, begun, _throttle_ms(limited)))
 
 
-async def _limited(tools: RequestContext, request: ProduceRequest) -> list[Partition]:
+async def _limited(context: RequestContext, request: ProduceRequest) -> list[Partition]:
     """The partitions of the request that a quota may apply to."""
-    rules, found = tools.guard.rules, []
+    rules, found = context.authorizer.rules, []
     for topic in request.topic_data if rules is not None and rules.quotas else ():
-        if refusal(tools, Right.WRITE, topic.name) is None:
+        if refusal(context, Right.WRITE, topic.name) is None:
             for sent in topic.partition_data:
                 # Its batch meets the same refusal, and is answered with it.
                 with suppress(Refused):
-                    found.append(await tools.partitions.open(topic.name, sent.index))
+                    found.append(await context.partitions.open(topic.name, sent.index))
     return found
 
 
@@ -90,7 +90,7 @@ def _throttle_ms(partitions: list[Partition]) -> int:
     return min(max([one.throttle_ms() for one in partitions]), INT32_MAX) if partitions else 0
 
 
-async def _wait_for_quotas(tools: RequestContext, partitions: list[Partition]) -> None:
+async def _wait_for_quotas(context: RequestContext, partitions: list[Partition]) -> None:
     """Hold up the connection until earlier batches are paid for.
 
     Kafka delays the next request instead, which a client escapes by connecting again. The wait only
@@ -98,19 +98,19 @@ async def _wait_for_quotas(tools: RequestContext, partitions: list[Partition]) -
     """
     left_ms = _throttle_ms(partitions)
     while left_ms > 0:
-        await tools.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
+        await context.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
-async def _begin(tools: RequestContext, one: _Begun, sent: ProducePartition) -> None:
+async def _begin(context: RequestContext, one: _Begun, sent: ProducePartition) -> None:
     try:
         data = sent.records or b""
         head = check(memoryview(data))
-        partition = await _open(tools, one, head)
+        partition = await _open(context, one, head)
         rules, newest_ms = partition.rules, head.newest_ms
-        _obey(tools, rules, data)
+        _obey(context, rules, data)
         if rules.has_append_time:
-            one.append_time_ms = newest_ms = tools.runtime.now_us() // 1000
+            one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
             data = with_append_time(data, newest_ms)
         batch = NewBatch(
             data=data,
@@ -120,14 +120,14 @@ async def _begin(tools: RequestContext, one: _Begun, sent: ProducePartition) -> 
             producer_epoch=head.producer_epoch,
             sequence=head.sequence,
         )
-        one.offset = partition.produce(batch, tools.session.producers)
+        one.offset = partition.produce(batch, context.session.producers)
     except BadBatch as error:
         one.error, one.message = error.error, str(error)
     except Refused as error:
         one.error, one.message = error_of(error), error.message
 
 
-def _obey(tools: RequestContext, rules: BatchRules, data: bytes) -> None:
+def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
     """Raises: BadBatch: a setting of the topic forbids this batch."""
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
@@ -138,28 +138,28 @@ def _obey(tools: RequestContext, rules: BatchRules, data: bytes) -> None:
         records = unpack(data)  # the head does not state the oldest time
     except Corrupt as error:
         raise BadBatch(Error.INVALID_RECORD, str(error)) from error
-    oldest_ms = tools.runtime.now_us() // 1000 - rules.before_max_ms
+    oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
     if any(NO_TIME != record.time_ms < oldest_ms for record in records):
         text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
         raise BadBatch(Error.INVALID_TIMESTAMP, text)
 
 
-async def _open(tools: RequestContext, one: _Begun, head: BatchHead) -> Partition:
+async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partition:
     """The partition. No batch overtakes one that came before the partition was served here. **P**
 
     Raises: Refused, HangUp.
     """
-    early, key = tools.session.early, (one.topic, one.index, head.producer_id)
+    early, key = context.session.early, (one.topic, one.index, head.producer_id)
     first = head.sequence
     if key in early:
         epoch, sequence, until_ms = early[key]
-        if epoch == head.producer_epoch and tools.runtime.monotonic_ms() < until_ms:
+        if epoch == head.producer_epoch and context.runtime.monotonic_ms() < until_ms:
             first = sequence
     try:
-        partition = await open_partition(tools, Right.WRITE, one.topic, one.index)
+        partition = await open_partition(context, Right.WRITE, one.topic, one.index)
     except Refused:
         if head.producer_id >= 0 and is_name(one.topic):
-            early[key] = head.producer_epoch, first, tools.runtime.monotonic_ms() + EARLY_MS
+            early[key] = head.producer_epoch, first, context.runtime.monotonic_ms() + EARLY_MS
         if len(early) > EARLY_MAX_COUNT:
             raise HangUp("it writes to too many partitions that are not served here") from None
         raise
@@ -170,13 +170,13 @@ async def _open(tools: RequestContext, one: _Begun, head: BatchHead) -> Partitio
 
 
 def _finish(
-    tools: RequestContext, acks: int, begun: list[_Begun], throttle_ms: int
+    context: RequestContext, acks: int, begun: list[_Begun], throttle_ms: int
 ) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
         topics.setdefault(one.topic, []).append(_finish_one(one))
         if one.error:
-            tools.warn(one.topic, one.error, one.message or "")
+            context.warn(one.topic, one.error, one.message or "")
     if acks == 0:
         failed = [one for one in begun if one.error]
         if failed:  # the only way to tell a client that listens to no answer
@@ -205,11 +205,11 @@ def _finish_one(one: _Begun) -> ProducePartitionResponse:
 
 
 async def give_producer_id(
-    tools: RequestContext, request: InitProducerIdRequest
+    context: RequestContext, request: InitProducerIdRequest
 ) -> InitProducerIdResponse:
     """63 random bits: none comes twice, and nothing has to be stored."""
     if request.transactional_id is not None:
         return InitProducerIdResponse(error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     return InitProducerIdResponse(
-        producer_id=int(tools.runtime.token()[:16], 16) >> 1, producer_epoch=0
+        producer_id=int(context.runtime.token()[:16], 16) >> 1, producer_epoch=0
     )

@@ -42,19 +42,19 @@ _log = logging.getLogger("woodpecker.kafka")
 # -------------------------------------------------------------------------------------- metadata
 
 
-async def describe(tools: RequestContext, request: MetadataRequest) -> MetadataResponse:
+async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
     """Brokers and topics; those that are missing are made if client and settings allow."""
-    brokers = tools.brokers.all(tools.session.listener)
+    brokers = context.brokers.all(context.session.listener)
     numbers = {broker.node: broker.number for broker in brokers}
     if request.topics is None:
-        known = await _all(tools)
+        known = await _all(context)
         topics = [_shown(topic, numbers) for topic in known]
     else:
         names = list(dict.fromkeys(topic.name for topic in request.topics))
-        topics = await _named(tools, names, numbers, may_create=request.allow_auto_topic_creation)
+        topics = await _named(context, names, numbers, may_create=request.allow_auto_topic_creation)
     return MetadataResponse(
         brokers=[_broker(broker) for broker in brokers],
-        cluster_id=tools.brokers.cluster_id,
+        cluster_id=context.brokers.cluster_id,
         controller_id=min(numbers.values(), default=-1),
         topics=topics,
     )
@@ -64,19 +64,19 @@ def _broker(broker: BrokerAddress) -> Broker:
     return Broker(node_id=broker.number, host=broker.host, port=broker.port, rack=broker.zone)
 
 
-async def _all(tools: RequestContext) -> Sequence[Topic]:
+async def _all(context: RequestContext) -> Sequence[Topic]:
     try:
-        return await tools.topics.list()
+        return await context.topics.list()
     except Refused as error:
         # This request has no error code, and clients would believe an empty list.
         raise HangUp(f"the topics cannot be listed now: {error.message}") from error
 
 
 async def _named(
-    tools: RequestContext, names: list[str], numbers: dict[str, int], *, may_create: bool
+    context: RequestContext, names: list[str], numbers: dict[str, int], *, may_create: bool
 ) -> list[MetadataTopicResponse]:
     try:
-        found = {topic.name: topic for topic in await tools.topics.find(names)} if names else {}
+        found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except Refused as error:
         return [MetadataTopicResponse(name=name, error_code=error_of(error)) for name in names]
     topics = []
@@ -85,24 +85,26 @@ async def _named(
             topics.append(_shown(found[name], numbers))
         elif not is_name(name):
             code = Error.INVALID_TOPIC_EXCEPTION
-            tools.warn(name, code, NAME_RULE)
+            context.warn(name, code, NAME_RULE)
             topics.append(MetadataTopicResponse(name=name, error_code=code))
-        elif may_create and tools.auto_create and name not in INTERNAL:
-            topics.append(await _made(tools, name, numbers))
+        elif may_create and context.auto_create and name not in INTERNAL:
+            topics.append(await _made(context, name, numbers))
         else:
             code = Error.UNKNOWN_TOPIC_OR_PARTITION
             topics.append(MetadataTopicResponse(name=name, error_code=code))
     return topics
 
 
-async def _made(tools: RequestContext, name: str, numbers: dict[str, int]) -> MetadataTopicResponse:
+async def _made(
+    context: RequestContext, name: str, numbers: dict[str, int]
+) -> MetadataTopicResponse:
     """A topic that makes itself; somebody else may have made it first."""
     try:
-        return _shown(await tools.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
+        return _shown(await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
     except Refused as error:
         is_there = error.reason is Reason.EXISTS
         code = Error.LEADER_NOT_AVAILABLE if is_there else error_of(error)  # asks again
-        tools.warn(name, code, error.message)
+        context.warn(name, code, error.message)
         return MetadataTopicResponse(name=name, error_code=code)
 
 
@@ -128,7 +130,7 @@ def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
 
 
 async def create_topics(
-    tools: RequestContext, request: CreateTopicsRequest
+    context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
     """Any replication factor is right: copies are the store's affair."""
     names = [topic.name for topic in request.topics]
@@ -137,9 +139,9 @@ async def create_topics(
         if names.count(topic.name) > 1:
             refused: Refused | None = Refused(Reason.INVALID, f"{topic.name} is named twice")
         else:
-            refused = await _refusal(_create(tools, topic, validate_only=request.validate_only))
+            refused = await _refusal(_create(context, topic, validate_only=request.validate_only))
         if refused is not None:
-            tools.warn(topic.name, error_of(refused), refused.message)
+            context.warn(topic.name, error_of(refused), refused.message)
         topics.append(
             NewTopicResponse(
                 name=topic.name,
@@ -150,7 +152,7 @@ async def create_topics(
     return CreateTopicsResponse(topics=topics)
 
 
-async def _create(tools: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
+async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
     if not is_name(topic.name):
         raise Refused(Reason.BAD_NAME, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = len(topic.assignments) or topic.num_partitions
@@ -162,13 +164,13 @@ async def _create(tools: RequestContext, topic: NewTopic, *, validate_only: bool
     topic_settings.check(settings)
     there = Refused(Reason.EXISTS, f"Topic '{topic.name}' already exists.")  # scripts know the text
     if validate_only:
-        if await tools.topics.find([topic.name]):
+        if await context.topics.find([topic.name]):
             raise there
         return
     try:
-        made = await tools.topics.create(topic.name, count, settings)
+        made = await context.topics.create(topic.name, count, settings)
     except Refused as refused:
-        is_topic = refused.reason is Reason.EXISTS and await tools.topics.find([topic.name])
+        is_topic = refused.reason is Reason.EXISTS and await context.topics.find([topic.name])
         raise (there if is_topic else refused) from None  # else a partition's name is taken
     warn_of_caveats(made, settings)
 
@@ -181,30 +183,30 @@ def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:
 
 
 async def delete_topics(
-    tools: RequestContext, request: DeleteTopicsRequest
+    context: RequestContext, request: DeleteTopicsRequest
 ) -> DeleteTopicsResponse:
     """Each with all of its partitions."""
     responses = []
     for name in request.topic_names:
-        refused = await _refusal(_delete(tools, name))
+        refused = await _refusal(_delete(context, name))
         code = Error.NONE if refused is None else error_of(refused)
         responses.append(DeletedTopic(name=name, error_code=code))
     return DeleteTopicsResponse(responses=responses)
 
 
-async def _delete(tools: RequestContext, name: str) -> None:
-    if not await tools.topics.find([name]):
+async def _delete(context: RequestContext, name: str) -> None:
+    if not await context.topics.find([name]):
         raise Refused(Reason.GONE, f"there is no topic {name}")
-    await tools.topics.delete(name)
+    await context.topics.delete(name)
 
 
 async def create_partitions(
-    tools: RequestContext, request: CreatePartitionsRequest
+    context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Let topics grow."""
     results = []
     for topic in request.topics:
-        refused = await _refusal(_grow(tools, topic, validate_only=request.validate_only))
+        refused = await _refusal(_grow(context, topic, validate_only=request.validate_only))
         results.append(
             GrownTopicResponse(
                 name=topic.name,
@@ -215,8 +217,8 @@ async def create_partitions(
     return CreatePartitionsResponse(results=results)
 
 
-async def _grow(tools: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
-    known = await tools.topics.find([topic.name])
+async def _grow(context: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
+    known = await context.topics.find([topic.name])
     if not known:
         raise Refused(Reason.GONE, f"there is no topic {topic.name}")
     count = len(known[0].partitions)
@@ -224,7 +226,7 @@ async def _grow(tools: RequestContext, topic: GrownTopic, *, validate_only: bool
         text = f"topic {topic.name} has {count} partitions; it can only get more"
         raise Refused(Reason.BAD_PARTITIONS, text)
     if not validate_only:
-        await tools.topics.grow(topic.name, topic.count)
+        await context.topics.grow(topic.name, topic.count)
 
 
 async def _refusal(act: Awaitable[object]) -> Refused | None:

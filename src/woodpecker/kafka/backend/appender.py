@@ -40,8 +40,8 @@ class _Sent(Struct, frozen=True, kw_only=True):
 class BatchAppender:
     """See the module. One event loop."""
 
-    def __init__(self, life: PchannelLeader) -> None:
-        self._life = life
+    def __init__(self, leader: PchannelLeader) -> None:
+        self._leader = leader
         self._waiting: deque[_Sent] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -66,7 +66,7 @@ class BatchAppender:
             ahead_max_ms=ahead_max_ms,
             done=done,
         )
-        if self._waiting or not self._life.has_room(_cost_of(sent)):
+        if self._waiting or not self._leader.has_room(_cost_of(sent)):
             self._waiting.append(sent)
             if len(self._waiting) == 1:
                 self._spawn(self._write_waiting(), "Kafka batches wait for room")
@@ -76,11 +76,11 @@ class BatchAppender:
 
     async def _write_waiting(self) -> None:
         while self._waiting:
-            await self._life.wait_for_room(_cost_of(self._waiting[0]))
+            await self._leader.wait_for_room(_cost_of(self._waiting[0]))
             self._take(self._waiting.popleft())
 
     def _spawn(self, work: object, name: str) -> None:
-        task = self._life.runtime.spawn(work, f"{self._life.name}: {name}")  # type: ignore[arg-type]
+        task = self._leader.runtime.spawn(work, f"{self._leader.name}: {name}")  # type: ignore[arg-type]
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -88,48 +88,52 @@ class BatchAppender:
 
     def _take(self, sent: _Sent) -> None:
         """Judge, sequence, fold, submit."""
-        life, line = self._life, self._life.line
-        if life.refusal is not None:
-            self._refuse(sent, life.refusal)
+        leader, sequencer = self._leader, self._leader.sequencer
+        if leader.refusal is not None:
+            self._refuse(sent, leader.refusal)
             return
         judged = judge_records(
-            line.fold,
+            sequencer.fold,
             sent.vcid,
             sent.records,
-            tick=line.next_tick,
-            pressure=life.tools.quotas.pressure(line.fold, sent.vcid, life.pressure, rate=False),
+            tick=sequencer.next_tick,
+            pressure=leader.context.quotas.pressure(
+                sequencer.fold, sent.vcid, leader.pressure, rate=False
+            ),
             held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
             ahead_max_ms=sent.ahead_max_ms,
-            wall_us=life.runtime.now_us(),
+            wall_us=leader.runtime.now_us(),
         )
         match judged:
             case Again(offset=offset):
-                life.counts.repeat()
-                line.after_all(lambda refusal: self._answer(sent, refusal, offset), is_repeat=True)
+                leader.counts.repeat()
+                sequencer.after_all(
+                    lambda refusal: self._answer(sent, refusal, offset), is_repeat=True
+                )
             case Refuse():
-                life.counts.refused(judged.refusal)
+                leader.counts.refused(judged.refusal)
                 self._hold_back(sent, judged.refusal)
                 self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
             case Records():
                 self._write(sent)
 
     def _write(self, sent: _Sent) -> None:
-        life, line = self._life, self._life.line
-        facts: BatchMeta | None = None
-        sent_ms = life.runtime.monotonic_ms()
+        leader, sequencer = self._leader, self._leader.sequencer
+        meta: BatchMeta | None = None
+        sent_ms = leader.runtime.monotonic_ms()
 
         def answer(refusal: Refusal | None) -> None:
-            assert facts is not None
+            assert meta is not None
             if refusal is None:
-                life.counts.ack(sent.records.size_bytes, life.runtime.monotonic_ms() - sent_ms)
-            self._answer(sent, refusal, facts.column.offset)
+                leader.counts.ack(sent.records.size_bytes, leader.runtime.monotonic_ms() - sent_ms)
+            self._answer(sent, refusal, meta.column.offset)
 
         try:
-            facts = line.write_control(
+            meta = sequencer.write_control(
                 sent.records, vcid=sent.vcid, payload=sent.batch.data, answer=answer
             )
         except WoodpeckerError as error:
-            if isinstance(error, NotWritten) and line.ended is None:  # no room after all
+            if isinstance(error, NotWritten) and sequencer.ended is None:  # no room after all
                 refusal = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
             elif isinstance(error, InvalidRequest):
                 refusal = Refusal(kind=ErrorCode.INVALID, message=str(error))
@@ -138,7 +142,9 @@ class BatchAppender:
             self._refuse(sent, refusal)
             return
         sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
-        self._life.tools.quotas.wrote(self._life.name, line.fold, sent.vcid, len(sent.batch.data))
+        self._leader.context.quotas.wrote(
+            self._leader.name, sequencer.fold, sent.vcid, len(sent.batch.data)
+        )
 
     # --- answers ---
 
@@ -152,9 +158,9 @@ class BatchAppender:
         """What is not in the fold may be at a newer owner: a replaced one must not say so. **P**"""
         refusal = refuse.refusal
         try:
-            await self._life.settled()
+            await self._leader.settled()
             if refuse.needs_proof:
-                await self._life.prove()
+                await self._leader.prove()
         except refusals.Refused as error:
             refusal = error.refusal
         self._refuse(sent, refusal)

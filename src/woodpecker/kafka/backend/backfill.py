@@ -26,36 +26,36 @@ PIECES_A_TURN = 1_000
 _log = logging.getLogger("woodpecker.streaming")
 
 
-async def count_older(life: PchannelLeader) -> None:
+async def count_older(leader: PchannelLeader) -> None:
     """Return when it is done, by this life or one before. Cancellation: at any time."""
-    runtime = life.runtime
+    runtime = leader.runtime
     for attempt in count(1):
-        fold = life.line.fold
+        fold = leader.sequencer.fold
         try:
-            if life.earliest >= fold.counted_from or await life.index.knows_older():
+            if leader.earliest >= fold.counted_from or await leader.index.knows_older():
                 return
-            _log.info("%s: the messages below seq %d get offsets", life.name, fold.counted_from)
-            part = await _read(life, await life.log.earliest())
-            await life.index.put(part, earliest=life.earliest, token=runtime.token())
+            _log.info("%s: the messages below seq %d get offsets", leader.name, fold.counted_from)
+            part = await _read(leader, await leader.log.earliest())
+            await leader.index.put(part, earliest=leader.earliest, token=runtime.token())
         except WoodpeckerError as error:  # the store is away, or what was read is trimmed
-            _log.warning("%s: older messages have no offsets yet: %s", life.name, error)
+            _log.warning("%s: older messages have no offsets yet: %s", leader.name, error)
             await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
 
 
-async def _read(life: PchannelLeader, begin: int) -> Part:
+async def _read(leader: PchannelLeader, begin: int) -> Part:
     """The part from ``begin`` to where counting began."""
-    fold, runtime = life.line.fold, life.runtime
+    fold, runtime = leader.sequencer.fold, leader.runtime
     end, first = fold.counted_from, fold.first_counted(tick=0)
     marking, counts = Marking(begin, {}), dict.fromkeys(first, 0)
     looked = 0
-    async with life.log.read_batches(begin, end, follow=True) as batches:
+    async with leader.log.read_batches(begin, end, follow=True) as batches:
         async for batch in batches:
-            for piece in pieces_of(batch, life.name):
-                facts = piece.facts
-                vcid, brought = facts.column.vcid, delivered(facts.column.body, facts.count)
-                if brought and vcid in counts and begin <= facts.seq < end:
-                    column = structs.replace(facts.column, offset=counts[vcid])
-                    marking.add(structs.replace(facts, column=column), piece.size_bytes)
+            for piece in pieces_of(batch, leader.name):
+                meta = piece.meta
+                vcid, brought = meta.column.vcid, delivered(meta.column.body, meta.count)
+                if brought and vcid in counts and begin <= meta.seq < end:
+                    column = structs.replace(meta.column, offset=counts[vcid])
+                    marking.add(structs.replace(meta, column=column), piece.size_bytes)
                     counts[vcid] += brought
                 looked += 1
                 if looked % PIECES_A_TURN == 0:

@@ -47,8 +47,8 @@ class Found:
 class BatchFetcher:
     """Reads one channel of one life."""
 
-    def __init__(self, life: PchannelLeader, view: View, epoch_base: int) -> None:
-        self._life = life
+    def __init__(self, leader: PchannelLeader, view: View, epoch_base: int) -> None:
+        self._leader = leader
         self._view = view
         self._epoch_base = epoch_base
 
@@ -65,12 +65,12 @@ class BatchFetcher:
                 return False
             for number in slots:
                 try:
-                    slot = self._life.tail.read(number)
+                    slot = self._leader.tail.read(number)
                 except KeyError:
                     return False  # evicted
                 if slot is None or slot.number != number or not isinstance(slot.content, LogBatch):
                     return False
-                if _holds(slot.content.facts, found.next) and not await self._take(
+                if _holds(slot.content.meta, found.next) and not await self._take(
                     found, slot.content
                 ):
                     return True
@@ -83,31 +83,31 @@ class BatchFetcher:
 
         Raises: OutOfRange and the like.
         """
-        life, end = self._life, self._view.end
+        leader, end = self._leader, self._view.end
         reached = begin
         async for pieces, end_of_stretch in self._stretches(begin):
             reached = end_of_stretch
             for piece in pieces:
-                facts = piece.facts
-                is_wanted = _holds(facts, found.next)
+                meta = piece.meta
+                is_wanted = _holds(meta, found.next)
                 if is_wanted and (not await self._take(found, piece) or found.next >= end):
-                    return _before(facts) if _holds(facts, found.next) else _after(facts)
-            if found.batches or life.runtime.monotonic_ms() >= until_ms:
+                    return _before(meta) if _holds(meta, found.next) else _after(meta)
+            if found.batches or leader.runtime.monotonic_ms() >= until_ms:
                 break
-            await life.runtime.sleep_ms(0)
+            await leader.runtime.sleep_ms(0)
         return reached
 
     async def first_offset(self, seq: int, known: Place) -> int:
         """Of the first message in a batch that begins at ``seq`` or later; ``known``: a later place."""
         count = 0  # from before offsets were counted
         async for piece in self._pieces(seq):
-            facts = piece.facts
-            if facts.seq >= known[0]:
+            meta = piece.meta
+            if meta.seq >= known[0]:
                 break
-            if facts.column.offset >= 0:
-                return facts.column.offset - count
-            if facts.seq < self._life.line.fold.counted_from:
-                count += delivered(facts.column.body, facts.count)
+            if meta.column.offset >= 0:
+                return meta.column.offset - count
+            if meta.seq < self._leader.sequencer.fold.counted_from:
+                count += delivered(meta.column.body, meta.count)
         return known[1] - count
 
     async def seq_of(self, offset: int, begin: Place) -> int:
@@ -116,8 +116,8 @@ class BatchFetcher:
         async for pieces, (end, _) in self._stretches(begin):
             seq = end
             for piece in pieces:
-                if _holds(piece.facts, offset):
-                    return piece.facts.seq
+                if _holds(piece.meta, offset):
+                    return piece.meta.seq
         return seq
 
     async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[LogBatch], Place]]:
@@ -129,15 +129,15 @@ class BatchFetcher:
         async for pieces, end in self._own(seq):
             numbered = []
             for piece in pieces:
-                facts = piece.facts
-                if facts.seq < self._life.line.fold.counted_from:
-                    if not delivered(facts.column.body, facts.count):
+                meta = piece.meta
+                if meta.seq < self._leader.sequencer.fold.counted_from:
+                    if not delivered(meta.column.body, meta.count):
                         continue
                     piece = piece.at_offset(offset)  # noqa: PLW2901  the same one
-                elif facts.column.offset < 0:
+                elif meta.column.offset < 0:
                     continue
                 numbered.append(piece)
-                _, offset = _after(piece.facts)
+                _, offset = _after(piece.meta)
             yield numbered, (end, offset)
 
     async def _pieces(self, seq: int) -> AsyncIterator[LogBatch]:
@@ -147,23 +147,23 @@ class BatchFetcher:
 
     async def _own(self, seq: int) -> AsyncIterator[tuple[Sequence[LogBatch], int]]:
         """Batches of the channel from ``seq`` on up to what is acknowledged, and the seq behind each stretch."""
-        life, vcid = self._life, self._view.vcid
-        while seq < life.line.acked:
-            number = life.tail.attach(seq)
+        leader, vcid = self._leader, self._view.vcid
+        while seq < leader.sequencer.acked:
+            number = leader.tail.attach(seq)
             if number is None:
-                run = await life.runs.at(seq, life.line.acked)
-                life.runs.use(vcid, run)
+                run = await leader.runs.at(seq, leader.sequencer.acked)
+                leader.runs.use(vcid, run)
                 yield run.of(vcid, seq), run.end
                 seq = run.end
                 continue
             pieces: list[LogBatch] = []
             try:
                 for _ in range(SLOTS_A_TURN):
-                    slot = life.tail.read(number)
+                    slot = leader.tail.read(number)
                     if slot is None:
                         break
                     if isinstance(slot.content, LogBatch):
-                        seq = slot.content.facts.end
+                        seq = slot.content.meta.end
                         if slot.vcid == vcid:
                             pieces.append(slot.content)
                     number = slot.number + 1
@@ -174,17 +174,17 @@ class BatchFetcher:
     # --- inside ---
 
     async def _take(self, found: Found, piece: LogBatch) -> bool:
-        facts = piece.facts
-        column, body = facts.column, facts.column.body
+        meta = piece.meta
+        column, body = meta.column, meta.column.body
         epoch = self._epoch_base + column.term
-        count = delivered(body, facts.count)
+        count = delivered(body, meta.count)
         if isinstance(body, Records):
             data: bytes | memoryview = piece.messages.payloads[0]
         else:
             pieces = [piece]
             if isinstance(body, Data) and body.txn >= 0:
-                pieces = await self._bodies(facts, body)
-            data = self._packed(pieces, facts, count, epoch)
+                pieces = await self._bodies(meta, body)
+            data = self._packed(pieces, meta, count, epoch)
         return found.add(
             StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
         )
@@ -194,7 +194,7 @@ class BatchFetcher:
         body = last.column.body
         is_txn = isinstance(body, Data) and body.txn >= 0
         delivery = Delivery(
-            pieces=tuple(Part(facts=piece.facts, content=piece) for piece in pieces),
+            pieces=tuple(Part(meta=piece.meta, content=piece) for piece in pieces),
             seq=last.end - 1 if is_txn else last.seq,
             tick=last.last_tick if is_txn else last.tick,
             count=count,
@@ -217,23 +217,23 @@ class BatchFetcher:
         """The batches of a transaction that hold messages, in order."""
         pieces = []
         async for piece in self._pieces(data.txn):
-            body = piece.facts.column.body
-            if isinstance(body, Data) and body.txn == data.txn and piece.facts.messages:
+            body = piece.meta.column.body
+            if isinstance(body, Data) and body.txn == data.txn and piece.meta.messages:
                 pieces.append(piece)
-            if piece.facts.seq >= commit.seq:
+            if piece.meta.seq >= commit.seq:
                 break
         return pieces
 
 
-def _before(facts: BatchMeta) -> Place:
-    return facts.seq, facts.column.offset
+def _before(meta: BatchMeta) -> Place:
+    return meta.seq, meta.column.offset
 
 
-def _after(facts: BatchMeta) -> Place:
-    return facts.end, facts.column.offset + delivered(facts.column.body, facts.count)
+def _after(meta: BatchMeta) -> Place:
+    return meta.end, meta.column.offset + delivered(meta.column.body, meta.count)
 
 
-def _holds(facts: BatchMeta, offset: int) -> bool:
+def _holds(meta: BatchMeta, offset: int) -> bool:
     """Whether something at or after ``offset`` is in the batch."""
-    first = facts.column.offset
-    return first >= 0 and first + delivered(facts.column.body, facts.count) > offset
+    first = meta.column.offset
+    return first >= 0 and first + delivered(meta.column.body, meta.count) > offset

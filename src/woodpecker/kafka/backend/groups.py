@@ -41,28 +41,28 @@ NOBODY = "no node serves the home of group {!r} now"
 class LedGroupLog:
     """The groups of one life. One event loop."""
 
-    def __init__(self, life: PchannelLeader) -> None:
-        self.life = life
+    def __init__(self, leader: PchannelLeader) -> None:
+        self.leader = leader
 
     @property
     def groups(self) -> Mapping[str, Group]:
         """As written so far."""
-        return self.life.line.fold.groups
+        return self.leader.sequencer.fold.groups
 
     async def prove(self) -> None:
         """Return when this node surely led at some time after the call, and ``groups`` is durable."""
         try:
-            await self.life.settled()
-            await self.life.prove()
+            await self.leader.settled()
+            await self.leader.prove()
         except refusals.Refused as error:
             raise refused(error.refusal) from error
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Committed offsets by vcid. Raises: Refused."""
-        changed = changes(self.groups.get(group), offsets, self.life.line.next_tick)
+        changed = changes(self.groups.get(group), offsets, self.leader.sequencer.next_tick)
         if changed:
             await self._write([Commit(group=group, offsets=part) for part in _parts(changed)])
-        elif self.life.proof_age_ms < LOOK_AT_OWNER_MS:
+        elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
             await self._settled()
         else:
             await self.prove()
@@ -88,21 +88,21 @@ class LedGroupLog:
 
     async def ended(self) -> None:
         """Return when this node leads it no longer."""
-        await self.life.ended.wait()
+        await self.leader.ended.wait()
 
     async def look_after(self) -> None:
         """Until cancelled: notice when members are told that all is well by a replaced owner; let old groups go."""
-        expire_ms = self.life.runtime.monotonic_ms() + EXPIRE_MS
+        expire_ms = self.leader.runtime.monotonic_ms() + EXPIRE_MS
         while True:
-            await self.life.runtime.sleep_ms(LOOK_AT_OWNER_MS)
+            await self.leader.runtime.sleep_ms(LOOK_AT_OWNER_MS)
             if any(one.generation and one.generation.members for one in self.groups.values()):
-                self.life.look_now_and_then()
-            if self.life.runtime.monotonic_ms() >= expire_ms:
+                self.leader.look_now_and_then()
+            if self.leader.runtime.monotonic_ms() >= expire_ms:
                 expire_ms += EXPIRE_MS
                 await self._expire()
 
     async def _expire(self) -> None:
-        for name in expired(self.groups, self.life.line.next_tick):
+        for name in expired(self.groups, self.leader.sequencer.next_tick):
             try:
                 await self.forget(name)
             except Refused:
@@ -116,17 +116,17 @@ class LedGroupLog:
         await self._submit(bodies)
 
     async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
-        life = self.life
+        leader = self.leader
         answers: list[asyncio.Future[Refusal | None]] = []
         try:
             for body in bodies:
                 done: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
-                life.line.write_control(body, answer=done.set_result)
+                leader.sequencer.write_control(body, answer=done.set_result)
                 answers.append(done)
         except InvalidRequest as error:
             raise Refused(Reason.INVALID, str(error)) from error
         except WoodpeckerError as error:
-            if isinstance(error, NotWritten) and life.line.ended is None:
+            if isinstance(error, NotWritten) and leader.sequencer.ended is None:
                 raise Refused(Reason.LATER, str(error)) from error  # no room
             raise refused(refusal_of(error)) from error
         # A client that hangs up cancels this wait; the line answers all the same.
@@ -136,23 +136,23 @@ class LedGroupLog:
 
     async def _check(self) -> None:
         """Raises: Refused: NOT_LEADER, LATER."""
-        life = self.life
-        if life.refusal is None and life.line.fold.counted_from < 0:
+        leader = self.leader
+        if leader.refusal is None and leader.sequencer.fold.counted_from < 0:
             try:
-                await life.follow_level()
+                await leader.follow_level()
             except WoodpeckerError as error:
                 raise refused_by(error) from error
-        if life.refusal is not None:
-            raise refused(life.refusal)
-        if life.line.fold.counted_from < 0:
+        if leader.refusal is not None:
+            raise refused(leader.refusal)
+        if leader.sequencer.fold.counted_from < 0:
             text = "this store is at feature level 1: `woodpecker cluster upgrade` lets consumer groups in"
             raise Refused(Reason.LATER, text)
-        if life.pressure.control_room_bytes <= 0:
-            raise Refused(Reason.LATER, f"the log of {life.name} takes nothing now")
+        if leader.pressure.control_room_bytes <= 0:
+            raise Refused(Reason.LATER, f"the log of {leader.name} takes nothing now")
 
     async def _settled(self) -> None:
         try:
-            await self.life.settled()
+            await self.leader.settled()
         except refusals.Refused as error:
             raise refused(error.refusal) from error
 
@@ -226,7 +226,7 @@ class LedGroups:
         """Its home, if this node leads it. Raises: Refused: NOT_LEADER."""
         self._look()
         led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
-        if led is None or led.life.refusal is not None:
+        if led is None or led.leader.refusal is not None:
             raise Refused(Reason.NOT_LEADER, f"the home of group {group!r} is not led here")
         return led
 
@@ -270,18 +270,18 @@ class LedGroups:
 
     def _look(self) -> None:
         """Take up the homes that are led since the last look."""
-        for name, life in self._lives():
-            if name in self._led and self._led[name].life is life:
+        for name, leader in self._leaders():
+            if name in self._led and self._led[name].leader is leader:
                 continue
-            led = self._led[name] = LedGroupLog(life)
+            led = self._led[name] = LedGroupLog(leader)
             old = self._tasks.pop(name, None)
             if old is not None:
                 old.cancel()
-            self._tasks[name] = life.runtime.spawn(led.look_after(), f"groups in {name}")
+            self._tasks[name] = leader.runtime.spawn(led.look_after(), f"groups in {name}")
             for on_led in list(self._watchers.values()):
                 on_led(led)
 
-    def _lives(self) -> Iterator[tuple[str, PchannelLeader]]:
+    def _leaders(self) -> Iterator[tuple[str, PchannelLeader]]:
         for number in range(self._homes):
             owner = self._node.owners.get(f"p{number}")
             if owner is not None and owner.serving is not None and owner.serving.refusal is None:

@@ -24,16 +24,16 @@ MOST_KNOWN = 100_000
 class _Led:
     """What was opened of one life."""
 
-    def __init__(self, life: PchannelLeader) -> None:
-        self.life = life
-        self.producing = BatchAppender(life)
+    def __init__(self, leader: PchannelLeader) -> None:
+        self.leader = leader
+        self.producing = BatchAppender(leader)
         self.partitions: dict[int, LedPartition] = {}
         self.topics: dict[str, tuple[VchannelRecord, int]] = {}  # and the tail when each was read
-        life.runtime.spawn(self._watch(), f"Kafka's readers of {life.name}")
-        self._older = life.runtime.spawn(count_older(life), f"older offsets of {life.name}")
+        leader.runtime.spawn(self._watch(), f"Kafka's readers of {leader.name}")
+        self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
 
     async def _watch(self) -> None:
-        await self.life.ended.wait()
+        await self.leader.ended.wait()
         self._older.cancel()
         for partition in self.partitions.values():
             partition.close()
@@ -78,9 +78,9 @@ class LedPartitions:
 
     async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
         """Give a partition the settings of its topic. Raises: Refused: GONE. Unavailable."""
-        fold = led.life.line.fold
+        fold = led.leader.sequencer.fold
         # Counting first means that a change during the read leads to another read.
-        announced = led.life.reconfigured.get(partition.vcid, 0)
+        announced = led.leader.reconfigured.get(partition.vcid, 0)
         record, read_at = led.topics.get(topic, (None, 0))
         # Partitions share one read, unless it may be older than the partition or its last change.
         if record is None or announced or read_at <= fold.vchannels[partition.vcid].seq:
@@ -94,9 +94,9 @@ class LedPartitions:
     def _find(self, known: _Known) -> LedPartition | None:
         """Without a wait; None: it has to be looked for."""
         led = self._led.get(known.pchannel)
-        if led is None or led.life.refusal is not None:
+        if led is None or led.leader.refusal is not None:
             return None
-        if not _is_there(led.life, known.vcid):
+        if not _is_there(led.leader, known.vcid):
             deleted = led.partitions.pop(known.vcid, None)
             if deleted is not None:
                 deleted.close()
@@ -119,21 +119,23 @@ class LedPartitions:
 
     async def _made(self, known: _Known) -> LedPartition:
         """Raises: refusals.Refused: MOVED; LATER: the log does not know the channel, or nobody counts offsets yet."""
-        life = self._node.life_of(known.pchannel)
-        if life.line.fold.counted_from < 0:
-            await life.follow_level()
-        if not _is_there(life, known.vcid):
-            await life.prove()
+        leader = self._node.leader_of(known.pchannel)
+        if leader.sequencer.fold.counted_from < 0:
+            await leader.follow_level()
+        if not _is_there(leader, known.vcid):
+            await leader.prove()
             text = f"channel {known.vcid} is not served here now: ask again"
             raise refusals.Refused(Refusal(kind=refusals.ErrorCode.LATER, message=text))
         led = self._led.get(known.pchannel)
-        if led is None or led.life is not life:
-            led = self._led[known.pchannel] = _Led(life)
+        if led is None or led.leader is not leader:
+            led = self._led[known.pchannel] = _Led(leader)
         if known.vcid not in led.partitions:
-            led.partitions[known.vcid] = LedPartition(life, known.vcid, led.producing, known.epoch)
+            led.partitions[known.vcid] = LedPartition(
+                leader, known.vcid, led.producing, known.epoch
+            )
         return led.partitions[known.vcid]
 
 
-def _is_there(life: PchannelLeader, vcid: int) -> bool:
-    fold = life.line.fold
+def _is_there(leader: PchannelLeader, vcid: int) -> bool:
+    fold = leader.sequencer.fold
     return vcid in fold.vchannels and vcid in fold.offsets

@@ -19,9 +19,9 @@ class OffsetLocator:
         ignores_age: the topic is compacted, so an age that is still in the log hides nothing [C37].
     """
 
-    def __init__(self, life: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:
+    def __init__(self, leader: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:
         self.ignores_age = False
-        self._life = life
+        self._leader = leader
         self._vcid = vcid
         self._fetching = fetching
         self._start = (-1, 0)  # seq, and the offset of the first message there
@@ -35,7 +35,7 @@ class OffsetLocator:
             wanted: an offset that is asked for. Older messages may not be counted yet, and do not matter then.
         Raises: Refused: GONE; LATER: that first offset is not known yet. OutOfRange.
         """
-        fold = self._life.line.fold
+        fold = self._leader.sequencer.fold
         channel, offsets = fold.vchannels.get(self._vcid), fold.offsets.get(self._vcid)
         if channel is None or offsets is None:
             raise Refused(gone(self._vcid))
@@ -44,23 +44,23 @@ class OffsetLocator:
         elif self._aged:
             # What the age has hidden is shown again, so the cached start is too late.
             self._start, self._aged, self._aged_ms = (-1, 0), 0, -LOOK_MS
-        seq = max(self._life.earliest, channel.trim_before, self._aged)
+        seq = max(self._leader.earliest, channel.trim_before, self._aged)
         if seq <= channel.seq >= fold.counted_from:
             return offsets.start
         seq = max(seq, channel.seq)
         if self._start[0] != seq:
-            if seq < fold.counted_from and not await self._life.index.knows_older():
+            if seq < fold.counted_from and not await self._leader.index.knows_older():
                 return _not_counted(wanted, fold.counted_from - channel.seq)
             self._start = seq, await self._first_from(seq)
         return max(offsets.start, self._start[1])
 
     async def of_offset(self, offset: int) -> Place:
         """From which on an offset that is kept is found."""
-        return await self._kept(await self._life.index.place_of_offset(self._vcid, offset))
+        return await self._kept(await self._leader.index.place_of_offset(self._vcid, offset))
 
     async def of_time(self, time_ms: int) -> Place:
         """Below which no create time reaches ``time_ms``."""
-        return await self._kept(await self._life.index.place_of_time(self._vcid, time_ms))
+        return await self._kept(await self._leader.index.place_of_time(self._vcid, time_ms))
 
     async def seq_of(self, offset: int) -> int:
         """The seq of the batch that holds the offset, or the tail."""
@@ -68,14 +68,14 @@ class OffsetLocator:
 
     async def _first_from(self, seq: int) -> int:
         """Offset of the first message in a batch that begins at ``seq`` or later; the end, if there is none."""
-        tail = self._life.line.acked, self._fetching.end
-        known = await self._life.index.offset_from(self._vcid, seq, tail)
+        tail = self._leader.sequencer.acked, self._fetching.end
+        known = await self._leader.index.offset_from(self._vcid, seq, tail)
         return await self._fetching.first_offset(seq, known)
 
     async def _kept(self, place: Place) -> Place:
         """It, or the first one that is kept."""
-        fold = self._life.line.fold
-        floor = max(self._life.earliest, fold.vchannels[self._vcid].seq)
+        fold = self._leader.sequencer.fold
+        floor = max(self._leader.earliest, fold.vchannels[self._vcid].seq)
         if place[0] >= floor:
             return place
         if self._start[0] >= floor:
@@ -83,10 +83,12 @@ class OffsetLocator:
         return max(floor, fold.counted_from), 0  # batches say their offsets there
 
     async def _look_at_age(self) -> None:
-        now_ms = self._life.runtime.monotonic_ms()
+        now_ms = self._leader.runtime.monotonic_ms()
         if now_ms >= self._aged_ms + LOOK_MS:
             self._aged_ms = now_ms
-            self._aged = await kept_from(self._life, self._life.line.fold.vchannels[self._vcid])
+            self._aged = await kept_from(
+                self._leader, self._leader.sequencer.fold.vchannels[self._vcid]
+            )
 
 
 def _not_counted(wanted: int, first: int) -> int:

@@ -44,22 +44,22 @@ class LedPartition:
     """
 
     def __init__(
-        self, life: PchannelLeader, vcid: int, producing: BatchAppender, epoch_base: int
+        self, leader: PchannelLeader, vcid: int, producing: BatchAppender, epoch_base: int
     ) -> None:
         self.vcid = vcid
-        self.leader_epoch = epoch_base + life.term
+        self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
-        self._life = life
-        self._view = View(life, vcid)
+        self._leader = leader
+        self._view = View(leader, vcid)
         self._producing = producing
-        self._fetching = BatchFetcher(life, self._view, epoch_base)
-        self._places = OffsetLocator(life, vcid, self._fetching)
+        self._fetching = BatchFetcher(leader, self._view, epoch_base)
+        self._places = OffsetLocator(leader, vcid, self._fetching)
         self._configured = -1
 
     @property
     def is_configured(self) -> bool:
         """Whether it has the topic's settings, and no change was announced since they were read."""
-        return self._configured == self._life.reconfigured.get(self.vcid, 0)
+        return self._configured == self._leader.reconfigured.get(self.vcid, 0)
 
     def configure(self, topic: VchannelRecord, announced: int) -> None:
         """Apply the topic's settings, which were read after so many changes were announced."""
@@ -81,7 +81,7 @@ class LedPartition:
 
     def throttle_ms(self) -> int:
         """How long quotas want the next batch to wait."""
-        return self._life.tools.quotas.throttle_ms(self._life.line.fold, self.vcid)
+        return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
         """Call it when there is more, or this life has ended."""
@@ -105,12 +105,12 @@ class LedPartition:
                     )
             found = Found(next=offset, max_bytes=max_bytes)
             if not await self._fetching.at_tail(found) and not found.batches:
-                await self._from_log(found, self._life.runtime.monotonic_ms() + wait_ms)
-            self._life.counts.delivered(sum(batch.count for batch in found.batches))
+                await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms)
+            self._leader.counts.delivered(sum(batch.count for batch in found.batches))
             if not found.batches:
-                self._life.look_now_and_then()
+                self._leader.look_now_and_then()
         except OutOfRange as error:
-            raise refused(self._life.trimmed(-1, error)) from error
+            raise refused(self._leader.trimmed(-1, error)) from error
         except refusals.Refused as error:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
@@ -170,30 +170,30 @@ class LedPartition:
                         )
             if not found.batches:
                 break
-        await self._life.prove()  # what is that new may be at a newer owner
+        await self._leader.prove()  # what is that new may be at a newer owner
         return None
 
     async def _delete_records(self, before: int) -> int:
         end = self._view.end
-        await self._life.prove()
+        await self._leader.prove()
         before = end if before == -1 else before
         if not 0 <= before <= end:
             raise Refused(Reason.OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
         if before <= await self._places.start():
             return await self._places.start()
         seq = await self._places.seq_of(before)
-        facts = self._life.line.write_control(Cut(before=seq, offset=before), vcid=self.vcid)
-        await self._life.written(facts)
+        meta = self._leader.sequencer.write_control(Cut(before=seq, offset=before), vcid=self.vcid)
+        await self._leader.written(meta)
         return await self._places.start()
 
     def _check(self) -> None:
-        if self._life.refusal is not None:
-            raise refused(self._life.refusal)
+        if self._leader.refusal is not None:
+            raise refused(self._leader.refusal)
 
     async def _prove(self) -> None:
         """Raises: Refused: NOT_LEADER, LATER."""
         try:
-            await self._life.prove()
+            await self._leader.prove()
         except refusals.Refused as error:
             raise refused(error.refusal) from error
 

@@ -31,35 +31,35 @@ class View:
 
     wants_ticks = False
 
-    def __init__(self, life: PchannelLeader, vcid: int) -> None:
+    def __init__(self, leader: PchannelLeader, vcid: int) -> None:
         self.vcid = vcid
-        self.end = life.line.acked_offset(vcid)
+        self.end = leader.sequencer.acked_offset(vcid)
         self._recent: deque[tuple[int, int]] = deque(maxlen=RECENT)  # first offset, slot
         self._places: OrderedDict[int, Place] = (
             OrderedDict()
         )  # by offset: from where to look for it
         self._watchers: dict[int, Callable[[], None]] = {}
         self._made = 0
-        self._audience = life.audience
-        self._number = life.audience.join(self)
+        self._listeners = leader.listeners
+        self._number = leader.listeners.join(self)
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Something of this channel, or of all, was acknowledged."""
-        facts = slot.facts
-        if facts is None or facts.column.vcid != self.vcid:
+        meta = slot.meta
+        if meta is None or meta.column.vcid != self.vcid:
             return
-        if isinstance(facts.column.body, Delete):
+        if isinstance(meta.column.body, Delete):
             self.tell()
-        if facts.column.offset < 0:
+        if meta.column.offset < 0:
             return
-        offset = facts.column.offset
-        self.end = offset + delivered(facts.column.body, facts.count)
+        offset = meta.column.offset
+        self.end = offset + delivered(meta.column.body, meta.count)
         self._recent.append((offset, slot.number))
         self.tell()
 
     def close(self) -> None:
         """Nothing is shown any more."""
-        self._audience.leave(self, self._number)
+        self._listeners.leave(self, self._number)
         self.tell()
 
     def tell(self) -> None:

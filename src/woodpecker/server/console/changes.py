@@ -26,30 +26,30 @@ from woodpecker.streaming.core.values import Position
 COUNT_MS = 2_000.0  # for what a reset repeats or skips
 
 
-async def reset_subscription(sight: Backend, asked: Resetting) -> Change:
+async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     """Let a subscription go on from another place; whoever reads under it is fenced"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     start_of(asked.to, "to")
     words = ["subscription", "reset", name, cursor, asked.to]
     if asked.confirm:
-        return await _do(sight, words, cursor, asked.confirm)
-    async with sight.service() as client:
+        return await _do(backend, words, cursor, asked.confirm)
+    async with backend.service() as client:
         channel = await client.open_channel(name)
         states = [state for state in await channel.subscriptions() if state.name == cursor]
         if not states:
             raise NotFound(f"channel {name!r} has no subscription {cursor!r}")
-        until_ms = sight.runtime.monotonic_ms() + COUNT_MS
+        until_ms = backend.runtime.monotonic_ms() + COUNT_MS
         again = skipped = 0
         for state in states:
             part = channel.partition(state.partition)
             place = await _place(part, asked.to)
-            count = await _between(sight, part, state, place, until_ms)
+            count = await _between(backend, part, state, place, until_ms)
             again, skipped = (
                 (again + count, skipped) if place < state.position else (again, skipped + count)
             )
-    more = "" if sight.runtime.monotonic_ms() < until_ms else " at least"
+    more = "" if backend.runtime.monotonic_ms() < until_ms else " at least"
     effect = f"{again:,} messages come again and {skipped:,} are skipped{more}."
-    return _preview(sight, words, cursor, f"{effect} Whoever reads under it now is cut off.")
+    return _preview(backend, words, cursor, f"{effect} Whoever reads under it now is cut off.")
 
 
 async def _place(part: Channel, to: str) -> Position:
@@ -61,7 +61,7 @@ async def _place(part: Channel, to: str) -> Position:
 
 
 async def _between(
-    sight: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
+    backend: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
 ) -> int:
     """Messages from one place to the other, as far as they can be counted in time."""
     first, end = sorted((state.position, place))
@@ -70,27 +70,27 @@ async def _between(
         async with part.consume_batches(first, end=end, where=state.where) as batches:
             async for batch in batches:
                 count += len(batch)
-                if sight.runtime.monotonic_ms() > until_ms:
+                if backend.runtime.monotonic_ms() > until_ms:
                     break
     return count
 
 
-async def reset_group(sight: Backend, asked: ResettingGroup) -> Change:
+async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     """Let a group of Kafka's consumers go on from another place in a topic; it must have no members"""
     time_ms, offset = place_of(asked.to)
     place = [asked.name, asked.topic, asked.to]
     is_odd = any(text.startswith("-") for text in place)  # Kafka's names may be anything
     words = ["group", "reset", *(["--"] if is_odd else []), *place]
     topic, partition = partition_of(asked.topic)
-    sight.reception.check(Right.READ, topic, VISITOR.get())
-    admin = await admin_of(sight)
+    backend.reception.check(Right.READ, topic, VISITOR.get())
+    admin = await admin_of(backend)
     if admin is None:
         raise NotFound("Kafka's clients are not served here")
     async with admin:
         if asked.confirm:
             # The command runs with the cluster's secret. This raises if the visitor may not use the group.
             await admin.exists(asked.name)
-            return await _do(sight, words, asked.name, asked.confirm)
+            return await _do(backend, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
         wanted = await admin.places(topic, time_ms, offset, partition)
     now = {(part.topic, part.partition): part.offset for part in group.partitions}
@@ -99,16 +99,16 @@ async def reset_group(sight: Backend, asked: ResettingGroup) -> Change:
     effect = f"{again:,} messages come again and {skipped:,} are skipped."
     if group.clients:
         effect += f" It has members now ({len(group.clients)}): stop them first, or it is refused."
-    return _preview(sight, words, asked.name, effect)
+    return _preview(backend, words, asked.name, effect)
 
 
-async def drain_member(sight: Backend, asked: Draining) -> Change:
+async def drain_member(backend: Backend, asked: Draining) -> Change:
     """Let a member hand over what it holds, so that it can be ended"""
     name = check_name(asked.name, "node")
     words = ["node", "drain", name]
     if asked.confirm:
-        return await _do(sight, words, name, asked.confirm)
-    state = await sight.cluster()
+        return await _do(backend, words, name, asked.confirm)
+    state = await backend.cluster()
     node = next((node for node in state.nodes if node.node == name), None)
     if node is None:
         raise NotFound(f"there is no member {name!r}")
@@ -119,27 +119,27 @@ async def drain_member(sight: Backend, asked: Draining) -> Change:
         if others
         else f"It is the only member: nobody can take {logs}."
     )
-    return _preview(sight, words, name, effect)
+    return _preview(backend, words, name, effect)
 
 
-def _preview(sight: Backend, words: Sequence[str], confirm: str, effect: str) -> Change:
+def _preview(backend: Backend, words: Sequence[str], confirm: str, effect: str) -> Change:
     return Change(
         command=shlex.join(["woodpecker", *words]),
         effect=effect,
         confirm=confirm,
-        may_change=sight.view.may_change,
+        may_change=backend.view.may_change,
         is_done=False,
     )
 
 
-async def _do(sight: Backend, words: Sequence[str], expected: str, confirm: str) -> Change:
-    if not sight.view.may_change:
+async def _do(backend: Backend, words: Sequence[str], expected: str, confirm: str) -> Change:
+    if not backend.view.may_change:
         raise Conflict(
             "this console only reads: start the service with --console write, or run the command"
         )
     if confirm != expected:
         raise InvalidRequest(f"confirm={confirm!r} is not {expected!r}: nothing was done")
-    ran = await run(sight.view, words)
+    ran = await run(backend.view, words)
     if ran.code:
         raise Conflict(ran.said.removeprefix("woodpecker: ") or f"it ended with {ran.code}")
     return Change(

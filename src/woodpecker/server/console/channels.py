@@ -15,14 +15,14 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate
 
 
-async def list_channels(sight: Backend, asked: Listing) -> answers.Channels:
+async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
     """Channels by name, page by page"""
     seen: list[ChannelInfo] = []
     after, more = asked.after, True
     while more and len(seen) < asked.limit:
         request = ListChannels(prefix=asked.prefix, start_after=after, limit=asked.limit)
-        found = await sight.ask(request, "list channels")
-        seen += [info for info in found.channels if sight.reception.sees(info.name)]
+        found = await backend.ask(request, "list channels")
+        seen += [info for info in found.channels if backend.reception.sees(info.name)]
         after, more = found.channels[-1].name if found.channels else "", found.more
     shown = seen[: asked.limit]
     return answers.Channels(
@@ -30,16 +30,16 @@ async def list_channels(sight: Backend, asked: Listing) -> answers.Channels:
     )
 
 
-async def describe_channel(sight: Backend, asked: OfPartition) -> answers.ChannelDetail:
+async def describe_channel(backend: Backend, asked: OfPartition) -> answers.ChannelDetail:
     """One channel: who serves it, and where its next message will be"""
-    located = await sight.ask(Locate(names=(asked.name,)), f"find channel {asked.name!r}")
+    located = await backend.ask(Locate(names=(asked.name,)), f"find channel {asked.name!r}")
     info = next((info for info in located.channels if info.name == asked.name), None)
     if info is None:
         raise NotFound(f"there is no channel {asked.name!r}")
-    async with sight.service() as client:
+    async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
         tail = await channel.read_point()
-    state = await sight.cluster()
+    state = await backend.cluster()
     owner = next((each for each in state.pchannels if each.pchannel == channel.pchannel), None)
     status = None if owner is None else owner.status
     return answers.ChannelDetail(
@@ -51,9 +51,9 @@ async def describe_channel(sight: Backend, asked: OfPartition) -> answers.Channe
     )
 
 
-async def list_subscriptions(sight: Backend, asked: Counting) -> answers.Subscriptions:
+async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subscriptions:
     """Subscriptions of a channel, with what each has before it"""
-    async with sight.service() as client:
+    async with backend.service() as client:
         channel = await client.open_channel(asked.name)
         found = await channel.subscriptions()
         count_for_s = asked.count_for_ms / 1000 / max(1, len(found))

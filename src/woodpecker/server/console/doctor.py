@@ -11,12 +11,12 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.commands import run
 
 
-async def examine(sight: Backend, _: Asked) -> Findings:
+async def examine(backend: Backend, _: Asked) -> Findings:
     """Try the store: some seconds of small writes, which are removed again"""
-    if sight.examining.locked():
+    if backend.examining.locked():
         raise Unavailable("the store is being tried now: wait for that")
-    async with sight.examining:
-        ran = await run(sight.view, ["doctor", "--output", "json"])
+    async with backend.examining:
+        ran = await run(backend.view, ["doctor", "--output", "json"])
     try:
         return msgspec.json.decode(ran.out, type=Findings)
     except msgspec.DecodeError:

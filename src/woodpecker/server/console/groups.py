@@ -21,17 +21,17 @@ SHARED_MS = 2_000.0
 PROVEN_MS = 60_000.0
 
 
-async def list_groups(sight: Backend, _: Asked) -> answers.Groups:
+async def list_groups(backend: Backend, _: Asked) -> answers.Groups:
     """Groups of Kafka's consumers, with their lag in each partition that the user may read"""
-    return await sight.shared(f"groups of {visiting_user()}", SHARED_MS, lambda: _look(sight))
+    return await backend.shared(f"groups of {visiting_user()}", SHARED_MS, lambda: _look(backend))
 
 
-async def admin_of(sight: Backend) -> GroupAdmin | None:
+async def admin_of(backend: Backend) -> GroupAdmin | None:
     """Not open yet; None: Kafka's clients were never served. Raises: Unavailable.
 
     It has the visitor's permissions, so the brokers decide here what they decide for the user's own clients.
     """
-    store = await sight.store()
+    store = await backend.store()
     members = await kafka_addresses(store)
     if not members:
         return None
@@ -40,27 +40,27 @@ async def admin_of(sight: Backend) -> GroupAdmin | None:
         from woodpecker.kafka.group_admin import GroupAdmin  # noqa: PLC0415  an extra
     except ImportError as error:
         raise Unavailable(f"the extra kafka is not installed here: {error}") from error
-    keyring = Keyring(sight.view.access, sight.runtime)
+    keyring = Keyring(backend.view.access, backend.runtime)
     keyring.keep((await access_of(store).load()).secrets)
 
     async def look_for_others() -> set[str]:
-        dialer = make_dialer(sight.runtime, sight.view.access, keyring)
+        dialer = make_dialer(backend.runtime, backend.view.access, keyring)
         try:
             return await of_other_stores(dialer, store.environment.catalog.store, members)
         finally:
             await dialer.close()
 
     # A copy of a store names the original's members. Each proof is a write, so it is kept for a while.
-    others = await sight.shared(f"stores of {sorted(members)}", PROVEN_MS, look_for_others)
+    others = await backend.shared(f"stores of {sorted(members)}", PROVEN_MS, look_for_others)
     addresses = [one for member, found in members.items() if member not in others for one in found]
     if not addresses:
         return None
     logins = logins_of("", keyring.all, acting_as=visiting_user())
-    return GroupAdmin(addresses, tls=client_context(sight.view.access), logins=logins)
+    return GroupAdmin(addresses, tls=client_context(backend.view.access), logins=logins)
 
 
-async def _look(sight: Backend) -> answers.Groups:
-    admin = await admin_of(sight)
+async def _look(backend: Backend) -> answers.Groups:
+    admin = await admin_of(backend)
     if admin is None:
         return answers.Groups(is_served=False, groups=[])
     async with admin:

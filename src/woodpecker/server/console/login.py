@@ -73,32 +73,32 @@ class UsersOnly:
 
     how = "This service has users, or a secret."
 
-    def __init__(self, guard: Authorizer) -> None:
-        self._guard = guard
+    def __init__(self, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
 
     @property
     def is_open(self) -> bool:
         """See ``AccessPolicy``."""
-        return self._guard.is_open
+        return self._authorizer.is_open
 
     def admit(self, user: str, key: str) -> Visitor:
         """See ``AccessPolicy``. The key is shown as it is: the console listens on loopback only."""
         if user:
-            return self._guard.plain(user, key)
-        return self._guard.admit(BEARER + token_of(key.encode()), "")
+            return self._authorizer.plain(user, key)
+        return self._authorizer.admit(BEARER + token_of(key.encode()), "")
 
     def is_current(self, visitor: Visitor) -> bool:
         """See ``AccessPolicy``."""
-        return self._guard.is_current(visitor)
+        return self._authorizer.is_current(visitor)
 
     def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
         """See ``AccessPolicy``."""
-        return self._guard.refusal(right, name, visitor or Principal(), topic)
+        return self._authorizer.refusal(right, name, visitor or Principal(), topic)
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """See ``AccessPolicy``."""
         what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
-        self._guard.note(what, name, caller=visitor or Principal(), refused=refused)
+        self._authorizer.note(what, name, principal=visitor or Principal(), refused=refused)
 
 
 OWNER = "owner"

@@ -20,9 +20,9 @@ MOST_SEGMENTS = 500
 READ_AT_ONCE = 16
 
 
-async def list_logs(sight: Backend, asked: Listing) -> answers.Logs:
+async def list_logs(backend: Backend, asked: Listing) -> answers.Logs:
     """Logs by name, page by page"""
-    client = await sight.store()
+    client = await backend.store()
     names = [name for name in await client.list_logs(asked.prefix) if name > asked.after]
     wanted, places = names[: asked.limit], asyncio.Semaphore(READ_AT_ONCE)
 
@@ -39,9 +39,9 @@ async def list_logs(sight: Backend, asked: Listing) -> answers.Logs:
     )
 
 
-async def describe_log(sight: Backend, asked: Named) -> answers.LogDetail:
+async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
     """One log: its segments, cursors and options"""
-    client = await sight.store()
+    client = await backend.store()
     log = await client.open_log(asked.name)
     found = await log.describe()
     env = client.environment
@@ -66,12 +66,12 @@ async def describe_log(sight: Backend, asked: Named) -> answers.LogDetail:
     )
 
 
-async def read_entries(sight: Backend, asked: ReadingLog) -> answers.Entries:
+async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
     """Entries of a log from a seq on, or the newest ones"""
     # The logs of pchannels and the audit trail hold the messages and names of all channels.
     if may_be_used(asked.name) or asked.name.startswith(audit.PREFIX):
-        sight.reception.check_reads_everything(asked.name)
-    client = await sight.store()
+        backend.reception.check_reads_everything(asked.name)
+    client = await backend.store()
     log = await client.open_log(asked.name)
     tail, earliest = await log.tail(), await log.earliest()
     start = tail - asked.limit if asked.start is None else asked.start

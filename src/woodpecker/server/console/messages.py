@@ -52,20 +52,20 @@ def place_text(position: Position) -> str:
     return f"{position.seq}.{position.index}" if position.index else str(position.seq)
 
 
-async def read_messages(sight: Backend, asked: Reading) -> answers.Messages:
+async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
     """Messages from a seq or time on, with a key or type, or the newest ones"""
     if asked.start and asked.before:
         raise InvalidRequest("give from or before, not both")
-    async with sight.service() as client:
+    async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
-        until_ms = sight.runtime.monotonic_ms() + LOOK_FOR_MS
+        until_ms = backend.runtime.monotonic_ms() + LOOK_FOR_MS
         if asked.start:
-            return await _forward(sight, channel, asked, until_ms)
-        return await _newest(sight, channel, asked, until_ms)
+            return await _forward(backend, channel, asked, until_ms)
+        return await _newest(backend, channel, asked, until_ms)
 
 
 async def _forward(
-    sight: Backend, channel: Channel, asked: Reading, until_ms: float
+    backend: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
     found: list[Message] = []
     size_bytes = 0
@@ -74,7 +74,7 @@ async def _forward(
     consumption = channel.consume(start, end="tail", where=_where(asked), ticks=True)
     async with consumption as items:
         while len(found) < asked.limit and size_bytes < KEPT_BYTES:
-            left_ms = until_ms - sight.runtime.monotonic_ms()
+            left_ms = until_ms - backend.runtime.monotonic_ms()
             if left_ms <= 0:
                 break
             try:
@@ -100,7 +100,7 @@ async def _forward(
 
 
 async def _newest(
-    sight: Backend, channel: Channel, asked: Reading, until_ms: float
+    backend: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
     """Look back ever further, until there are enough."""
     end = _position(asked.before) if asked.before else await channel.read_point()
@@ -111,7 +111,7 @@ async def _newest(
             newest = await _between(channel, start, end, asked)
         except OutOfRange:  # what lies there is not kept any more
             newest, start = await _between(channel, "earliest", end, asked), 0
-        if newest.is_full or start == 0 or sight.runtime.monotonic_ms() > until_ms:
+        if newest.is_full or start == 0 or backend.runtime.monotonic_ms() > until_ms:
             break
         window *= 10
     found = newest.messages
@@ -187,12 +187,12 @@ class LiveTail:
 
 
 @asynccontextmanager
-async def tail(sight: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
+async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
     """New messages as they come: events with the newest ones, and how many were left out"""
-    async with sight.service() as client:
+    async with backend.service() as client:
         channel = await client.open_channel(asked.name)
         live = LiveTail(asked.payload_bytes)
-        following = sight.runtime.spawn(live.follow(channel, _where(asked)), "follow a channel")
+        following = backend.runtime.spawn(live.follow(channel, _where(asked)), "follow a channel")
         try:
             yield live
         finally:

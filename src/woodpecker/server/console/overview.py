@@ -26,18 +26,18 @@ MOST_LOGS = 16  # looked at for what a message survives; all pchannels are made 
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
 
-async def overview(sight: Backend, _: Asked) -> answers.Overview:
+async def overview(backend: Backend, _: Asked) -> answers.Overview:
     """The service at a glance: what goes through it, and what needs attention"""
-    store = await sight.store()
-    if not sight.view.has_service:
+    store = await backend.store()
+    if not backend.view.has_service:
         return _of_store(store)
-    state, journals = await _look(sight, store)
+    state, journals = await _look(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
         has_service=True,
-        may_change=sight.view.may_change,
+        may_change=backend.view.may_change,
         coordinator=state.coordinator,
         members=sum(node.is_alive for node in state.nodes),
         members_gone=sum(not node.is_alive for node in state.nodes),
@@ -46,13 +46,13 @@ async def overview(sight: Backend, _: Asked) -> answers.Overview:
         lag_ms=max((status.lag_ms for status in serving), default=0),
         memory_bytes=sum(status.memory_bytes for status in serving),
         survives=survival_of(
-            await sight.shared(
+            await backend.shared(
                 "modes", RECORDS_MS, lambda: _kinds(store, [each.log for each in state.pchannels])
             ),
             in_bucket=not store.environment.url.startswith("file:"),
         ),
         needs=needs_of(state, journals),
-        counters=_counters(sight),
+        counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
     )
@@ -77,9 +77,9 @@ def _of_store(store: Client) -> answers.Overview:
     )
 
 
-async def members(sight: Backend, _: Asked) -> answers.Members:
+async def members(backend: Backend, _: Asked) -> answers.Members:
     """Who takes part: members, journals, and who has which channels"""
-    state, journals = await _look(sight, await sight.store())
+    state, journals = await _look(backend, await backend.store())
     return answers.Members(
         coordinator=state.coordinator,
         epoch=state.epoch,
@@ -89,7 +89,7 @@ async def members(sight: Backend, _: Asked) -> answers.Members:
     )
 
 
-async def _look(sight: Backend, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
+async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
     """With what the journals have on record: in a bucket each look costs money, so it is a little older."""
     env = store.environment
 
@@ -98,7 +98,7 @@ async def _look(sight: Backend, store: Client) -> tuple[ClusterState, list[NodeR
         known = [stored.record for stored in found]
         return [record for record in known if record.state is not NodeState.FORGOTTEN]
 
-    return await sight.cluster(), await sight.shared("journals", RECORDS_MS, read)
+    return await backend.cluster(), await backend.shared("journals", RECORDS_MS, read)
 
 
 async def _kinds(store: Client, logs: Sequence[str]) -> set[Kind]:
@@ -157,13 +157,13 @@ def _pchannel(info: PchannelInfo) -> answers.Pchannel:
     )
 
 
-def _counters(sight: Backend) -> answers.Counters | None:
-    registry = sight.view.registry
+def _counters(backend: Backend) -> answers.Counters | None:
+    registry = backend.view.registry
     if registry is None:
         return None
     sums, ack_ms = _read(registry)
     return answers.Counters(
-        at_ms=sight.runtime.now_us() // 1000,
+        at_ms=backend.runtime.now_us() // 1000,
         entries=int(sums.get("appends_total", 0)),
         entry_bytes=int(sums.get("appended_bytes_total", 0)),
         delivered=int(sums.get("stream_delivered_total", 0)),

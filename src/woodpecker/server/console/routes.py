@@ -65,9 +65,9 @@ def _route(
     return Route(path=path, work=work, takes=takes, gives=gives, method=method, right=right)
 
 
-async def login(sight: Backend, _: asked.Asked) -> answers.Login:
+async def login(backend: Backend, _: asked.Asked) -> answers.Login:
     """A token for pages, instead of user and key (Basic) with each request"""
-    return answers.Login(token=sight.reception.logins.begin(VISITOR.get()))
+    return answers.Login(token=backend.reception.logins.begin(VISITOR.get()))
 
 
 ROUTES = (

@@ -77,16 +77,16 @@ class Console:
 
     def __init__(self, view: View, runtime: Runtime, *, closed: str = "") -> None:
         self._loop = asyncio.get_running_loop()
-        self._sight = Backend(view, runtime)
+        self._backend = Backend(view, runtime)
         self._closed = closed
 
     def let_in(self, visitor: Visitor) -> str:
         """A token for somebody who is known otherwise."""
-        return self._sight.reception.logins.begin(visitor)
+        return self._backend.reception.logins.begin(visitor)
 
     async def close(self) -> None:
         """Let go of the service."""
-        await self._sight.close()
+        await self._backend.close()
 
     def answer(self, request: Request) -> Page | Stream:
         """See ``Site``."""
@@ -118,7 +118,9 @@ class Console:
                 wanted = _asked(route, names, request.query)
                 if route.is_stream and request.method == "HEAD":
                     return _json(None)
-                visit = Visit(self._sight, route, wanted, request.headers.get("authorization", ""))
+                visit = Visit(
+                    self._backend, route, wanted, request.headers.get("authorization", "")
+                )
                 found = self._run(visit.work())
                 return self._stream(visit, found) if route.is_stream else _json(found)
         raise NotFound(f"{request.method} {request.path} is no route: see {ROOT}/openapi.json")
@@ -148,8 +150,8 @@ class Console:
 class Visit:
     """One request of one visitor, in the event loop. ``work``, then of a stream ``look`` and ``leave``."""
 
-    def __init__(self, sight: Backend, route: Route, wanted: object, shown: str) -> None:
-        self._sight = sight
+    def __init__(self, backend: Backend, route: Route, wanted: object, shown: str) -> None:
+        self._backend = backend
         self._route = route
         self._wanted = wanted
         self._shown = shown
@@ -162,24 +164,24 @@ class Visit:
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
         """The answer, or what a stream takes its events from. Raises: TurnedAway, what the route raises."""
-        self._visitor = await self._sight.reception.greet(self._shown)
+        self._visitor = await self._backend.reception.greet(self._shown)
         VISITOR.set(self._visitor)
         if visiting_user() and possible_topic(self._channel):
             await self._resolve()
         self._check()
         if not self._route.is_stream:
-            answer = await self._route.work(self._sight, self._wanted)
+            answer = await self._route.work(self._backend, self._wanted)
             is_preview = isinstance(answer, Change) and not answer.is_done
             if self._route.method != "GET" and not is_preview:
                 what = self._route.work.__name__.replace("_", " ")
-                self._sight.reception.note(what, getattr(self._wanted, "name", ""), self._visitor)
+                self._backend.reception.note(what, getattr(self._wanted, "name", ""), self._visitor)
             return answer
-        self._context = self._route.work(self._sight, self._wanted)
+        self._context = self._route.work(self._backend, self._wanted)
         return await self._context.__aenter__()
 
     async def look(self, live: LiveTail) -> Tail | None:
         """What has come a little later. Raises: TurnedAway: he has lost his right meanwhile."""
-        await self._sight.runtime.sleep_ms(EVENT_MS)
+        await self._backend.runtime.sleep_ms(EVENT_MS)
         self._check()
         return live.take()
 
@@ -191,14 +193,14 @@ class Visit:
     async def _resolve(self) -> None:
         """Find what a name like ``orders:1`` opens: a partition, or a channel of its own."""
         name = self._channel
-        located = await self._sight.ask(Locate(names=(name,)), f"find channel {name!r}")
+        located = await self._backend.ask(Locate(names=(name,)), f"find channel {name!r}")
         if located.channels:
             self._topic = located.channels[0].topic
         else:
             self._channel = name.removesuffix(":0")  # the first partition has the topic's name
 
     def _check(self) -> None:
-        self._sight.reception.check(self._route.right, self._channel, self._visitor, self._topic)
+        self._backend.reception.check(self._route.right, self._channel, self._visitor, self._topic)
 
 
 class _Events:

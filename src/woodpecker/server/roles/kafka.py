@@ -143,13 +143,13 @@ class KafkaRole:
                 groups=groups,
                 coordinator=coordinator,
                 brokers=brokers,
-                guard=member.guard,
+                authorizer=member.authorizer,
                 auto_create=settings.auto_create,
             )
         )
         _log.info("Kafka's clients are served at %s", self.address)
         others_ask = settings.access.tls_ca is not None and settings.access.asks_certificates
-        if others_ask and not settings.asks_certificates and member.guard.is_open:
+        if others_ask and not settings.asks_certificates and member.authorizer.is_open:
             _log.warning(NO_CERTIFICATES, self.address)
 
     def _may_serve(self) -> bool:

@@ -40,7 +40,7 @@ class BrokerList:
         self._records = records
         self._env = env
         self._node = node
-        self._ears = ReachabilityProbe(records, env.dialer, here="")
+        self._probe = ReachabilityProbe(records, env.dialer, here="")
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
         self._has_other_store: dict[str, bool] = {}  # by the incarnation of a member
@@ -95,7 +95,7 @@ class BrokerList:
             return True
         entries = self._env.routing.map.entries.values()
         address = next((entry.address for entry in entries if entry.node == node), "")
-        return bool(address) and (await self._ears.reach(address)).is_there
+        return bool(address) and (await self._probe.reach(address)).is_there
 
     async def _follow(self) -> None:
         while True:

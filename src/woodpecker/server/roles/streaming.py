@@ -235,7 +235,9 @@ class StreamingRole:
         self.member = member
         url = store.environment.url
         _log.info("%s serves %s at %s", process.base.title, url, address)
-        if member.guard.is_open and not is_loopback(parse_address(settings.listen, "--listen")[0]):
+        if member.authorizer.is_open and not is_loopback(
+            parse_address(settings.listen, "--listen")[0]
+        ):
             _log.warning(OPEN, address)
         self._ready = Ready(
             role=_role(settings.roles),
@@ -272,7 +274,7 @@ class StreamingRole:
         """Who may look at the service in the console. Raises: Unavailable: it starts."""
         if self.member is None:
             raise Unavailable("this process starts: try again")
-        return UsersOnly(self.member.guard)
+        return UsersOnly(self.member.authorizer)
 
     async def connect_to_all(self) -> StreamingClient:
         """A client of the whole service, whoever serves what; not open yet. Raises: Unavailable: it starts."""

@@ -41,9 +41,9 @@ def status_of(member: Member) -> dict[str, Any]:
     """What ``/status`` shows of a member."""
     coordinator, node, found = member.coordinator, member.node, dict[str, Any]()
     if coordinator is not None:
-        office = coordinator.office
+        leadership = coordinator.leadership
         found["leader"] = coordinator.is_leader
-        found["epoch"] = None if office is None else office.epoch
+        found["epoch"] = None if leadership is None else leadership.epoch
     if node is not None:
         found |= {"node": node.node, "incarnation": node.incarnation, "address": node.address}
         found["pchannels"] = [asdict(status) for status in pchannels_of(member)]

@@ -29,7 +29,7 @@ CLOSE_S = 5.0
 _log = logging.getLogger("woodpecker.access")
 
 
-async def open_trail(client: Client, name: str) -> LogWriter:
+async def open_audit_log(client: Client, name: str) -> LogWriter:
     """Take over the log of one who writes. Raises: WoodpeckerError."""
     log = await client.create_log(PREFIX + name, exist_ok=True, retention_age_s=KEPT_S)
     return await log.open_writer()
@@ -84,7 +84,7 @@ class AuditLog:
         while self._waiting or self._lost:
             try:
                 if self._writer is None:
-                    self._writer = await open_trail(self._client, self._name)
+                    self._writer = await open_audit_log(self._client, self._name)
                 if self._lost:
                     lost, self._lost = self._lost, 0
                     text = "events were not written: there were too many"

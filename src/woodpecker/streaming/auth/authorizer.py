@@ -132,11 +132,13 @@ class Authorizer:
         self._watchers[number] = on_change
         return lambda: self._watchers.pop(number, None) and None
 
-    def note(self, what: str, name: str = "", *, caller: Principal, refused: str = "") -> None:
+    def note(self, what: str, name: str = "", *, principal: Principal, refused: str = "") -> None:
         """Something for the audit trail: what ``caller`` did, or was refused. Nothing while all may do everything."""
-        if not self.is_open and not caller.is_inner:
-            who = str(caller.who)
-            self.on_event(Event(who=who, what=what, name=name, host=caller.host, refused=refused))
+        if not self.is_open and not principal.is_inner:
+            who = str(principal.who)
+            self.on_event(
+                Event(who=who, what=what, name=name, host=principal.host, refused=refused)
+            )
 
     # --- whether he may ---
 
@@ -146,14 +148,14 @@ class Authorizer:
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
     def refusal(
-        self, right: Right, name: str, caller: Principal, topic: str = ""
+        self, right: Right, name: str, principal: Principal, topic: str = ""
     ) -> Refusal | None:
         """Why ``caller`` may not do that to the channel ``name``; None: he may.
 
         ``topic``: the channel whose partition it is, by its record.
         NOT_FOUND: as far as he may know there is no such channel. DENIED: he has no such right.
         """
-        who = caller.who
+        who = principal.who
         if who.is_member:
             return None
         if self.rules is None:
@@ -178,13 +180,13 @@ class Authorizer:
         refusal = self.refusal(Right.READ, name, PRINCIPAL.get(), topic)
         return refusal is None or refusal.kind is ErrorCode.DENIED
 
-    def needs_topic(self, name: str, caller: Principal) -> bool:
+    def needs_topic(self, name: str, principal: Principal) -> bool:
         """Whether ``refusal`` has to be told whose partition ``name`` is, which takes a look at its record."""
-        return self.rules is not None and depends_on_topic(self.rules, caller.who, name)
+        return self.rules is not None and depends_on_topic(self.rules, principal.who, name)
 
-    def group_refusal(self, group: str, caller: Principal) -> Refusal | None:
+    def group_refusal(self, group: str, principal: Principal) -> Refusal | None:
         """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""
-        who = caller.who
+        who = principal.who
         if self.rules is None:
             return None if who.is_member else unread()
         if len(self._groups) > _KNOWN_GROUPS:
@@ -197,19 +199,19 @@ class Authorizer:
         text = f"{who} may not use group {group!r}: {_advice(who, Right.READ, group)}"
         return Refusal(kind=ErrorCode.DENIED, message=text)
 
-    def is_current(self, caller: Principal) -> bool:
+    def is_current(self, principal: Principal) -> bool:
         """Whether what he was known by still counts."""
-        who, rules = caller.who, self.rules
-        if rules is None or caller is INSIDE:
+        who, rules = principal.who, self.rules
+        if rules is None or principal is INSIDE:
             return True
         if who.is_member:
-            return any(key.stored == caller.key for key, _ in self._secrets())
+            return any(key.stored == principal.key for key, _ in self._secrets())
         user = rules.users.get(who.user)
         if user is None:
             return self.is_open
-        if caller.certificate:
-            return user.certificate == caller.certificate
-        return any(caller.key in (key.sha256.stored, key.sha512.stored) for key in user.keys)
+        if principal.certificate:
+            return user.certificate == principal.certificate
+        return any(principal.key in (key.sha256.stored, key.sha512.stored) for key in user.keys)
 
     # --- who it is ---
 
@@ -316,13 +318,13 @@ class Authorizer:
             raise Refused(Refusal(kind=ErrorCode.DENIED, message=str(error))) from error
         if start.user.partition(":")[0] == CLUSTER_USER:
             asked = challenge(start, _CLUSTER_SALT, self._runtime.token())
-            return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
+            return ScramLogin(authorizer=self, asked=asked, hash_name=HASHES[mechanism])
         user = self._user(start.user)
         # one who is not there is answered likewise, so that nobody learns who is
         salt = hashlib.sha256(self._secret_salt + start.user.encode()).digest()[: passes.SALT_BYTES]
         salt = user.salt if user is not None and user.keys else salt
         asked = challenge(start, salt, self._runtime.token())
-        return ScramLogin(guard=self, asked=asked, hash_name=HASHES[mechanism])
+        return ScramLogin(authorizer=self, asked=asked, hash_name=HASHES[mechanism])
 
     def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Principal]]:
         """Each key that is valid for a SCRAM login as ``name``, and the caller that it stands for."""
@@ -375,7 +377,7 @@ class Authorizer:
 class ScramLogin:
     """A login by SCRAM that has begun. ``text``: what to answer first."""
 
-    guard: Authorizer
+    authorizer: Authorizer
     asked: Challenge
     hash_name: str
 
@@ -387,12 +389,12 @@ class ScramLogin:
     def finish(self, final: str) -> tuple[Principal, str]:
         """Who it is, and the server's last message. Raises: Refused: DENIED."""
         name = self.asked.start.user
-        for stored, caller in self.guard.scram_keys(name, self.hash_name):
+        for stored, principal in self.authorizer.scram_keys(name, self.hash_name):
             try:
                 proven = self.asked.check(final, [stored], self.hash_name)
             except ScramError:
                 continue
-            return caller, proven.text
+            return principal, proven.text
         raise _denied(name)
 
 

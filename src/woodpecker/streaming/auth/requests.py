@@ -51,48 +51,52 @@ ACTS: dict[type[Request[Any]], str] = {
 """What the audit trail tells of when it was done."""
 
 
-async def ask_as(guard: Authorizer, caller: Principal, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
+async def ask_as(
+    authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
+) -> Any:  # noqa: ANN401
     """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND, UNAVAILABLE; what ``ask`` raises."""
-    if guard.rules is None and not caller.who.is_member:
+    if authorizer.rules is None and not principal.who.is_member:
         raise Refused(unread())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
     if isinstance(request, requests.CreateChannel):
-        await _check_count(guard, request, ask)
+        await _check_count(authorizer, request, ask)
     try:
-        reply = await _ask_as(guard, caller, request, ask)
+        reply = await _ask_as(authorizer, principal, request, ask)
     except Refused as error:
-        is_hidden = error.refusal.kind is ErrorCode.NOT_FOUND and not caller.who.is_member
+        is_hidden = error.refusal.kind is ErrorCode.NOT_FOUND and not principal.who.is_member
         if is_hidden or error.refusal.kind is ErrorCode.DENIED:
             what = ACTS.get(kind, kind.__name__)
-            guard.note(what, about, caller=caller, refused=str(error))
+            authorizer.note(what, about, principal=principal, refused=str(error))
         raise
     if kind in ACTS:
-        guard.note(ACTS[kind], about, caller=caller)
+        authorizer.note(ACTS[kind], about, principal=principal)
     return reply
 
 
-async def _ask_as(guard: Authorizer, caller: Principal, request: Request[Any], ask: Ask) -> Any:  # noqa: ANN401
-    if caller.who.is_member or guard.is_open:  # as before there were users
+async def _ask_as(
+    authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
+) -> Any:  # noqa: ANN401
+    if principal.who.is_member or authorizer.is_open:  # as before there were users
         return await ask(request)
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
-            guard.check(Right.OPERATE)
+            authorizer.check(Right.OPERATE)
         case requests.Locate():
             found = await ask(request)
-            return replace(found, channels=_seen(guard, found.channels))
+            return replace(found, channels=_seen(authorizer, found.channels))
         case requests.ListChannels():
-            return await _list(guard, caller, request, ask)
+            return await _list(authorizer, principal, request, ask)
         case requests.CreateChannel():
-            return await _create(guard, request, ask)
+            return await _create(authorizer, request, ask)
         case requests.ChangeChannel(name=name) | requests.DeleteChannel(name=name):
-            await _check(guard, Right.MANAGE, name, ask)
+            await _check(authorizer, Right.MANAGE, name, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
-                await _check(guard, Right.WRITE, name, ask)
-            return await _of_own_broadcast(caller, request, ask)
+                await _check(authorizer, Right.WRITE, name, ask)
+            return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
-            return await _of_own_broadcast(caller, request, ask)
+            return await _of_own_broadcast(principal, request, ask)
         case requests.AppendControl(kind="vc-trim"):
             pass  # judged there, too
         case _ if type(request) not in JUDGED_THERE:
@@ -106,19 +110,19 @@ def members_only() -> Refused:
     return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
-def own_name(caller: Principal, name: str) -> str:
+def own_name(principal: Principal, name: str) -> str:
     """What a user calls ``name`` lies among his own: two users never meet at one."""
-    return f"{caller.who.user}:{name}" if caller.who.user else name
+    return f"{principal.who.user}:{name}" if principal.who.user else name
 
 
-def told_name(caller: Principal, name: str) -> str:
+def told_name(principal: Principal, name: str) -> str:
     """The other way round."""
-    return name.removeprefix(f"{caller.who.user}:") if caller.who.user else name
+    return name.removeprefix(f"{principal.who.user}:") if principal.who.user else name
 
 
-async def _check_count(guard: Authorizer, request: requests.CreateChannel, ask: Ask) -> None:
+async def _check_count(authorizer: Authorizer, request: requests.CreateChannel, ask: Ask) -> None:
     """Raises: Refused: a quota allows no more channels."""
-    limits = [] if guard.rules is None else limited(guard.rules, request.name)
+    limits = [] if authorizer.rules is None else limited(authorizer.rules, request.name)
     if not limits or (await ask(requests.Locate(names=(request.name,)))).channels:
         return
     for names, most in limits:
@@ -128,34 +132,36 @@ async def _check_count(guard: Authorizer, request: requests.CreateChannel, ask: 
             raise Refused(channels_problem(names, most))
 
 
-async def _check(guard: Authorizer, right: Right, name: str, ask: Ask) -> None:
+async def _check(authorizer: Authorizer, right: Right, name: str, ask: Ask) -> None:
     """As ``Authorizer.check``, for a name that may be that of a partition."""
     topic = ""
-    if guard.needs_topic(name, PRINCIPAL.get()):
+    if authorizer.needs_topic(name, PRINCIPAL.get()):
         found = await ask(requests.Locate(names=(name,)))
         topic = next((channel.topic for channel in found.channels), "")
-    guard.check(right, name, topic)
+    authorizer.check(right, name, topic)
 
 
-async def _create(guard: Authorizer, request: requests.CreateChannel, ask: Ask) -> requests.Channel:
-    refusal = guard.refusal(Right.MANAGE, request.name, PRINCIPAL.get())
+async def _create(
+    authorizer: Authorizer, request: requests.CreateChannel, ask: Ask
+) -> requests.Channel:
+    refusal = authorizer.refusal(Right.MANAGE, request.name, PRINCIPAL.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
     if request.exist_ok:  # opens what is there
         found = await ask(requests.Locate(names=(request.name,)))
-        if seen := _seen(guard, found.channels):
+        if seen := _seen(authorizer, found.channels):
             return seen[0]
     text = f"{PRINCIPAL.get().who} may not create {request.name!r}: that takes the right manage"
     raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 async def _list(
-    guard: Authorizer, caller: Principal, request: requests.ListChannels, ask: Ask
+    authorizer: Authorizer, principal: Principal, request: requests.ListChannels, ask: Ask
 ) -> requests.Channels:
     """Page by page through the names that he may know of: others are not even read."""
-    assert guard.rules is not None  # or he was refused
+    assert authorizer.rules is not None  # or he was refused
     found: list[requests.Channel] = []
-    for names in patterns_seen(guard.rules, caller.who):
+    for names in patterns_seen(authorizer.rules, principal.who):
         begin = names.removesuffix("*")
         if not (
             begin.startswith(request.prefix)
@@ -166,22 +172,22 @@ async def _list(
         left = request.limit - len(found)
         page = await ask(replace(request, prefix=prefix, limit=max(left, 1)))
         grant = Grant(right=Right.READ, names=names)
-        found += [one for one in _seen(guard, page.channels) if grant.fits(one.name)]
+        found += [one for one in _seen(authorizer, page.channels) if grant.fits(one.name)]
         if (page.more and names.endswith("*")) or len(found) > request.limit:
             return requests.Channels(channels=found[: request.limit], more=True)
     return requests.Channels(channels=found)
 
 
-def _seen(guard: Authorizer, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
-    return [channel for channel in channels if guard.sees(channel.name, channel.topic)]
+def _seen(authorizer: Authorizer, channels: Sequence[requests.Channel]) -> list[requests.Channel]:
+    return [channel for channel in channels if authorizer.sees(channel.name, channel.topic)]
 
 
 async def _of_own_broadcast(
-    caller: Principal, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
+    principal: Principal, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
 ) -> requests.BroadcastInfo:
     """Keys and resources of two users are never the same."""
-    own: Request[Any] = replace(request, key=own_name(caller, request.key))
+    own: Request[Any] = replace(request, key=own_name(principal, request.key))
     if isinstance(own, requests.Broadcast):
-        own = replace(own, resources=tuple(own_name(caller, name) for name in own.resources))
+        own = replace(own, resources=tuple(own_name(principal, name) for name in own.resources))
     found = await ask(own)
-    return cast("requests.BroadcastInfo", replace(found, key=told_name(caller, found.key)))
+    return cast("requests.BroadcastInfo", replace(found, key=told_name(principal, found.key)))

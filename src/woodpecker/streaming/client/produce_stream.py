@@ -175,7 +175,7 @@ class ProduceLane:
             self._keep_alives.clear()
             for session in self._sessions.values():
                 session.standing = AttachState.AWAY
-                session.lose(session.flight.on_break())
+                session.lose(session.window.on_break())
                 self._leave_hole(session)
             await asyncio.gather(sender, return_exceptions=True)
 
@@ -215,10 +215,10 @@ class ProduceLane:
                     return session.attach(), None
                 continue
             session.fail_broken()
-            draft = session.flight.next_draft(now_ms)
+            draft = session.window.next_draft(now_ms)
             if draft is None or (link.rate_bytes_s == REJECT and not _may_pass_reject(draft)):
                 del self._dirty[number]
-                pause_ms = session.flight.paused_ms(now_ms)
+                pause_ms = session.window.paused_ms(now_ms)
                 if draft is not None or pause_ms > 0:
                     self._resting[number] = None
                 if pause_ms > 0:
@@ -235,7 +235,7 @@ class ProduceLane:
     def _may_attach(self, session: Session, now_ms: float, pauses: list[float]) -> bool:
         is_waiting = session.ended_by is None and session.standing is AttachState.AWAY
         # an ephemeral's refusal bears no sequence either: it would be taken for one of the session
-        if not (is_waiting and session.flight.is_quiet and not session.flight.ephemerals):
+        if not (is_waiting and session.window.is_quiet and not session.window.ephemerals):
             return False
         left_ms = session.attach_at_ms - now_ms
         if left_ms > 0:
@@ -254,7 +254,7 @@ class ProduceLane:
         if draft.sequence < 0 and link.rate_bytes_s > 0:
             took_ms = draft.size_bytes / link.rate_bytes_s * 1000
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
-        session.flight.sent(draft)
+        session.window.sent(draft)
         link.launched(session.number, draft.size_bytes)
         return draft.frame(session.number, session.vcid, session.grant_tick)
 
@@ -287,7 +287,7 @@ class ProduceLane:
         session = self._sessions.get(ack.session)
         if session is None:
             return
-        draft = session.flight.on_ack(ack.sequence)
+        draft = session.window.on_ack(ack.sequence)
         if draft is not None:
             self._route.worked()
             session.acknowledge(draft, ack, link.entry.term)
@@ -303,7 +303,7 @@ class ProduceLane:
         link.answered(frame.session)
         if session is None:
             return
-        draft, verdict = session.flight.on_refused(
+        draft, verdict = session.window.on_refused(
             frame.sequence, refusal, now_ms,
             is_anonymous=session.is_anonymous and not session.transactions,
         )  # fmt: skip
@@ -353,7 +353,7 @@ class ProduceLane:
 
     def _end(self, session: Session, refusal: Refusal) -> None:
         """The session is over; of commits that may be written the log can still tell."""
-        commits = session.flight.take_unknown_commits()
+        commits = session.window.take_unknown_commits()
         session.end(refusal)
         if commits:
             work = self._ask(session, commits, refusal)
@@ -406,7 +406,7 @@ class ProduceLane:
             for session in list(self._sessions.values()):
                 session.give_up_late(now_ms, self._route.refusal)
                 self._leave_hole(session)
-                due_ms = min([due_ms, *(draft.deadline_ms for draft in session.flight.drafts())])
+                due_ms = min([due_ms, *(draft.deadline_ms for draft in session.window.drafts())])
             await self._env.runtime.sleep_ms(max(1.0, due_ms - now_ms))
 
 

@@ -119,7 +119,7 @@ class Session:
         self.epoch = -1
         self.grant_tick = -1
         self.standing = AttachState.AWAY
-        self.flight = InFlightWindow()
+        self.window = InFlightWindow()
         self.room = ByteSemaphore(QUEUE_BYTES)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
@@ -142,7 +142,7 @@ class Session:
     @property
     def unwritten(self) -> int:
         """Messages that were put in and have no outcome yet."""
-        return sum(len(draft.messages) for draft in self.flight.drafts())
+        return sum(len(draft.messages) for draft in self.window.drafts())
 
     # --- from the user ---
 
@@ -166,7 +166,7 @@ class Session:
         """Send it; the future gives the position of its one message, or of ``count``."""
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         added = len(draft.messages)
-        tail = self.flight.put(draft)
+        tail = self.window.put(draft)
         first = len(tail.messages) - added
         tail.waiters.append(Waiter(future, first, count))
         self._wake(self)
@@ -175,7 +175,7 @@ class Session:
     def join(self, payload: bytes) -> asyncio.Future[Any] | None:
         """Add a payload to the batch that waits already; None: it needs a draft of its own. The hot path."""
         size_bytes = len(payload) + MESSAGE_OVERHEAD_BYTES
-        tail = self.flight.open_for(size_bytes)
+        tail = self.window.open_for(size_bytes)
         if tail is None or size_bytes > self._join_bytes or not self.room.take(size_bytes):
             return None
         future: asyncio.Future[Any] = self.opened.get_loop().create_future()
@@ -186,7 +186,7 @@ class Session:
 
     async def flush(self) -> None:
         """Wait for all that was put until now. Raises: the first failure among it."""
-        drafts = list(self.flight.drafts())
+        drafts = list(self.window.drafts())
         if drafts:
             await Flush(drafts).future
 
@@ -210,7 +210,7 @@ class Session:
 
     def attach(self) -> Attach:
         """The frame that puts the session on a stream."""
-        if self.flight.is_forgotten:
+        if self.window.is_forgotten:
             self.producer, self.epoch, self.grant_tick = "", -1, -1
         return Attach(session=self.number, producer=self.producer, epoch=self.epoch)
 
@@ -221,10 +221,10 @@ class Session:
         if is_new:
             self.producer, self.epoch = frame.producer, frame.epoch
             self.grant_tick = frame.grant_tick
-            self.flight.begin(frame.next_sequence)
+            self.window.begin(frame.next_sequence)
             if not self.opened.done():
                 self.opened.set_result(None)
-        elif frame.next_sequence < self.flight.expected:
+        elif frame.next_sequence < self.window.expected:
             return self.on_forgotten("its owner knows less of it than was acknowledged")
         return None
 
@@ -233,8 +233,8 @@ class Session:
         refusal = Refusal(
             kind=ErrorCode.EXPIRED, message=f"the session of this producer is gone: {why}"
         )
-        if self.is_anonymous and not self.flight.has_cut and not self.transactions:
-            self.flight.is_forgotten = True
+        if self.is_anonymous and not self.window.has_cut and not self.transactions:
+            self.window.is_forgotten = True
             self.standing = AttachState.AWAY
             self._wake(self)
             return None
@@ -242,10 +242,10 @@ class Session:
 
     def leave_hole(self) -> Refusal | None:
         """Go on with a new session if this one is stuck behind a hole. Returns: why it is over, if not."""
-        if not self.flight.is_stuck:
+        if not self.window.is_stuck:
             return None
         may_renew = self.is_anonymous and not self.transactions
-        if self.flight.leave_hole(may_renew=may_renew):
+        if self.window.leave_hole(may_renew=may_renew):
             self.standing = AttachState.AWAY
             self._wake(self)
             return None
@@ -266,13 +266,13 @@ class Session:
 
     def fail_broken(self) -> None:
         """Give up what is left of transactions that lost a batch."""
-        for draft in self.flight.take_broken():
+        for draft in self.window.take_broken():
             text = f"{self.what}: an earlier batch of this transaction failed, so nothing of it is kept"
             self.fail(draft, NotWritten(text))
 
     def give_up_late(self, now_ms: float, met: Refusal | None) -> None:
         """Fail what is past its deadline."""
-        late, is_unknown = self.flight.late(now_ms)
+        late, is_unknown = self.window.late(now_ms)
         for draft in late:
             self.fail(draft, unwritten(draft.refusal or met, self.what, self._env.timeout_ms))
         if is_unknown:
@@ -295,7 +295,7 @@ class Session:
                 f"{self.what}: {closed or f'this producer has ended: {met}'}; open a new one"
             )
         self.ended_by = self.ended_by or ended
-        for draft in self.flight.end():
+        for draft in self.window.end():
             if draft.is_out or draft.was_cut:
                 self.fail(draft, unknown(refusal, self.what))
             elif isinstance(ended, Closed):

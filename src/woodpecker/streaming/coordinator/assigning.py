@@ -52,18 +52,18 @@ class Assigner:
 
     def __init__(
         self,
-        means: CoordinatorContext,
+        context: CoordinatorContext,
         membership: Membership,
         balancer: Balancer,
         publisher: Publisher,
     ) -> None:
-        settings = means.settings
-        self._records = means.records
-        self._runtime = means.runtime
-        self._dialer = means.dialer
-        self._epoch = means.epoch
-        self._may_decide = means.may_decide
-        self._on_deposed = means.on_deposed
+        settings = context.settings
+        self._records = context.records
+        self._runtime = context.runtime
+        self._dialer = context.dialer
+        self._epoch = context.epoch
+        self._may_decide = context.may_decide
+        self._on_deposed = context.on_deposed
         self._membership = membership
         self._balancer = balancer
         self._publisher = publisher
@@ -83,7 +83,7 @@ class Assigner:
         self._holders: Mapping[str, tuple[Owner, ...]] = {}  # by pchannel, as nodes say
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
-        self._jobs = Jobs(means.runtime, at_once=JOBS_AT_ONCE)
+        self._jobs = Jobs(context.runtime, at_once=JOBS_AT_ONCE)
 
     # --- what others tell and ask ---
 

@@ -27,10 +27,10 @@ _log = logging.getLogger("woodpecker.streaming")
 class Balancer:
     """Decides by what nodes report; counts what it has just given away. One event loop."""
 
-    def __init__(self, means: CoordinatorContext, membership: Membership) -> None:
-        self._runtime = means.runtime
+    def __init__(self, context: CoordinatorContext, membership: Membership) -> None:
+        self._runtime = context.runtime
         self._membership = membership
-        self._settings = means.settings
+        self._settings = context.settings
         self._began_ms = self._runtime.monotonic_ms()
         self._first_node_ms: float | None = None
         self.is_settled = False

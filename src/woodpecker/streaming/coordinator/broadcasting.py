@@ -67,13 +67,13 @@ class _Task:
 class BroadcastManager:
     """See the module. One event loop."""
 
-    def __init__(self, means: CoordinatorContext, owners: Owners) -> None:
-        self._records = means.records
-        self._runtime = means.runtime
+    def __init__(self, context: CoordinatorContext, owners: Owners) -> None:
+        self._records = context.records
+        self._runtime = context.runtime
         self._owners = owners
-        self._settings = means.settings
-        self._epoch = means.epoch
-        self._on_deposed = means.on_deposed
+        self._settings = context.settings
+        self._epoch = context.epoch
+        self._on_deposed = context.on_deposed
         self._counters = Counters()
         self._locks = Locks()
         self._tasks: dict[int, _Task] = {}  # by ticket
@@ -82,7 +82,7 @@ class BroadcastManager:
         self._is_ready = False
         self._turn = asyncio.Lock()  # of the counters
         self._appends = asyncio.Semaphore(APPENDS_AT_ONCE)
-        self._jobs = Jobs(means.runtime, at_once=AT_ONCE)
+        self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
 
     @property
     def locks(self) -> Locks:

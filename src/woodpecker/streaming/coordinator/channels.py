@@ -67,28 +67,28 @@ class ChannelManager:
 
     def __init__(
         self,
-        means: CoordinatorContext,
+        context: CoordinatorContext,
         owners: Owners,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         add_own: Callable[[int], Awaitable[None]],
     ) -> None:
-        self._records = means.records
-        self._runtime = means.runtime
+        self._records = context.records
+        self._runtime = context.runtime
         self._owners = owners
-        limit = means.settings.vchannels_per_pchannel
-        self._placing = Placing(means.runtime, pchannels, limit, add_own)
-        self._vcids = _Vcids(means.records)
+        limit = context.settings.vchannels_per_pchannel
+        self._placing = Placing(context.runtime, pchannels, limit, add_own)
+        self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._looks = asyncio.Semaphore(LOOKS_AT_ONCE)
-        self._jobs = Jobs(means.runtime, at_once=FINISH_AT_ONCE)
+        self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self._partitions = Partitions(
-            means.records,
-            means.runtime,
+            context.records,
+            context.runtime,
             self._made,
             self._delete_partition,
             self._placing.spread,
         )
-        self._changes = Changes(means.records, owners, self._partitions)
+        self._changes = Changes(context.records, owners, self._partitions)
         self._to_repair: dict[str, None] = {}
 
     @property

@@ -46,5 +46,5 @@ class CoordinatorContext:
     epoch: int
     may_decide: Callable[[], bool]
     on_deposed: Callable[[str], None]
-    ears: ReachabilityProbe
+    probe: ReachabilityProbe
     refuses: Refuses = never

@@ -45,17 +45,19 @@ class Membership:
         on_change: something is known that was not: of this pchannel, or (None) of nodes.
     """
 
-    def __init__(self, means: CoordinatorContext, on_change: Callable[[str | None], None]) -> None:
-        self._records = means.records
-        self._runtime = means.runtime
-        self._dialer = means.dialer
-        self._ttl_ms = float(means.settings.session_ttl_ms)
-        self._epoch = means.epoch
-        self._ears = means.ears
-        self._refuses = means.refuses
+    def __init__(
+        self, context: CoordinatorContext, on_change: Callable[[str | None], None]
+    ) -> None:
+        self._records = context.records
+        self._runtime = context.runtime
+        self._dialer = context.dialer
+        self._ttl_ms = float(context.settings.session_ttl_ms)
+        self._epoch = context.epoch
+        self._probe = context.probe
+        self._refuses = context.refuses
         self._on_change = on_change
         self._gone_ms: dict[str, float] = {}  # since when, by name
-        self._links = Jobs(means.runtime, at_once=MOST_NODES)
+        self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
         self._looked_ms = self._news_ms = -math.inf
@@ -234,7 +236,7 @@ class Membership:
             for each in self.fleet.nodes.values()
             if each.record.is_up and not (each.deserted or each.buried)
         ]
-        words = await self._ears.others_reach(record.address, there)
+        words = await self._probe.others_reach(record.address, there)
         return is_lost(node.missed_for_ms(now_ms), words)
 
     def _is_current(self, record: NodeRecord) -> bool:

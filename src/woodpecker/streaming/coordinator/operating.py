@@ -33,15 +33,15 @@ class Operations:
 
     def __init__(
         self,
-        means: CoordinatorContext,
+        context: CoordinatorContext,
         membership: Membership,
         assigner: Assigner,
         balancer: Balancer,
     ) -> None:
-        self._records = means.records
-        self._runtime = means.runtime
-        self._address = means.address
-        self._epoch = means.epoch
+        self._records = context.records
+        self._runtime = context.runtime
+        self._address = context.address
+        self._epoch = context.epoch
         self._membership = membership
         self._assigner = assigner
         self._balancer = balancer

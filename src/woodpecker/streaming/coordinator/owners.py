@@ -26,10 +26,10 @@ class Owners:
     """See the module. ``record``: the newest known record of a pchannel. Any number of tasks."""
 
     def __init__(
-        self, means: CoordinatorContext, record: Callable[[str], PchannelRecord | None]
+        self, context: CoordinatorContext, record: Callable[[str], PchannelRecord | None]
     ) -> None:
-        self._runtime = means.runtime
-        self._dialer = means.dialer
+        self._runtime = context.runtime
+        self._dialer = context.dialer
         self._record = record
 
     async def call(

@@ -25,12 +25,12 @@ class Pchannels:
     """See the module. One event loop. ``adopt``: a pchannel was read or made."""
 
     def __init__(
-        self, means: CoordinatorContext, adopt: Callable[[Stored[PchannelRecord]], None]
+        self, context: CoordinatorContext, adopt: Callable[[Stored[PchannelRecord]], None]
     ) -> None:
-        self._records = means.records
-        self._runtime = means.runtime
-        self._make_log = means.make_log
-        self._first_count = means.settings.pchannels
+        self._records = context.records
+        self._runtime = context.runtime
+        self._make_log = context.make_log
+        self._first_count = context.settings.pchannels
         self._adopt = adopt
         self._known: set[str] = set()
 

@@ -84,23 +84,23 @@ class Coordinator:
         self._seen: Seen[CoordinatorRecord] = Seen(record=None, version=None)
         self._sighting: Sighting | None = None
         self._is_too_old = False
-        self._ears = ReachabilityProbe(self._records, dialer, address)
+        self._probe = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
         self._asked_ms = self._early_ms = -math.inf
-        self._office: CoordinatorTerm | None = None
+        self._leadership: CoordinatorTerm | None = None
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def office(self) -> CoordinatorTerm | None:
+    def leadership(self) -> CoordinatorTerm | None:
         """What it does as leader; None: it is a stand-by."""
-        return self._office
+        return self._leadership
 
     @property
     def is_leader(self) -> bool:
         """Whether it leads, and may decide now."""
-        return self._office is not None and self._office.may_decide()
+        return self._leadership is not None and self._leadership.may_decide()
 
     def start(self) -> None:
         """Stand, and lead when elected, until ``stop``."""
@@ -117,19 +117,19 @@ class Coordinator:
 
     async def discover(self, stream: Stream[DiscoverDown, DiscoverUp]) -> None:
         """Serve one Discover stream while it leads. Raises: Refused(NOT_LEADER), Refused(UNKNOWN)."""
-        office = self._leading()
-        await office.publisher.serve(stream)
+        leadership = self._leading()
+        await leadership.publisher.serve(stream)
         self._leading()
 
     async def assign(self, request: Request[Reply]) -> Reply:
         """Answer a unary request. Raises: Refused."""
-        office = self._leading()
-        if not office.may_decide() and not isinstance(request, READS):
+        leadership = self._leading()
+        if not leadership.may_decide() and not isinstance(request, READS):
             raise _refused(
                 ErrorCode.UNAVAILABLE,
                 "the metadata store does not answer the coordinator: nothing was changed, ask again",
             )
-        handler = office.handlers.get(type(request))
+        handler = leadership.handlers.get(type(request))
         if handler is None:
             raise _refused(ErrorCode.INVALID, f"{type(request).__name__} is not served here")
         try:
@@ -138,7 +138,7 @@ class Coordinator:
             raise _refused(_class_of(error), str(error)) from error
 
     def _leading(self) -> CoordinatorTerm:
-        if self._office is None:
+        if self._leadership is None:
             record = self._seen.record
             is_other = record is not None and record.holder not in (election.NOBODY, self._token)
             address = record.address if record is not None and is_other else ""
@@ -152,7 +152,7 @@ class Coordinator:
                     address=address,
                 )
             )
-        return self._office
+        return self._leadership
 
     # --- election ---
 
@@ -221,7 +221,7 @@ class Coordinator:
         silent_ms = 0.0 if self._missed_ms is None else now_ms - self._missed_ms
         words: Sequence[bool | None] = ()
         if silent_ms >= SILENT_MS:
-            words = await self._ears.others_reach(record.address)
+            words = await self._probe.others_reach(record.address)
         may_stand = election.may_stand_early(
             self._refusals,
             silent_ms,
@@ -239,7 +239,7 @@ class Coordinator:
         if address == self._address:  # there was the process before this one
             self._refusals += self._refuses is not never
             return False
-        reached = await self._ears.reach(address)
+        reached = await self._probe.reach(address)
         if reached.is_there:
             self._refusals, self._missed_ms = 0, None
             return reached.leads
@@ -293,7 +293,7 @@ class Coordinator:
             ),
             version=None,
         )
-        means = CoordinatorContext(
+        context = CoordinatorContext(
             records=self._records,
             runtime=self._runtime,
             dialer=self._dialer,
@@ -309,19 +309,19 @@ class Coordinator:
                 )
             ),
             on_deposed=end,
-            ears=self._ears,
+            probe=self._probe,
             refuses=self._refuses,
         )
-        office = CoordinatorTerm(means)
+        leadership = CoordinatorTerm(context)
         _log.info("coordinator %d at %s leads", epoch, self._address)
-        self._office = office
-        office.start()
+        self._leadership = leadership
+        leadership.start()
         try:
             await deposed.wait()
         finally:
-            self._office, self._sighting = None, None
+            self._leadership, self._sighting = None, None
             try:
-                await office.stop()
+                await leadership.stop()
             finally:  # the end of the process may come while an office is laid down
                 await hold.stop(None if deposed.is_set() else election.abdicated)
 

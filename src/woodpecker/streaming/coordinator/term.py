@@ -44,21 +44,21 @@ _log = logging.getLogger("woodpecker.streaming")
 class CoordinatorTerm:
     """See the module. One event loop; to be stopped once ``means.on_deposed`` was told."""
 
-    def __init__(self, means: CoordinatorContext) -> None:
-        self._means = means
-        self._runtime = means.runtime
-        self.epoch = means.epoch
-        self.may_decide = means.may_decide
-        self.publisher = Publisher(means.runtime, means.epoch, self._report)
-        self.membership = Membership(means, self._look_at)
-        self.balancer = Balancer(means, self.membership)
-        self.assigner = Assigner(means, self.membership, self.balancer, self.publisher)
-        self.pchannels = Pchannels(means, self.assigner.adopt)
-        owners = Owners(means, self.assigner.record)
+    def __init__(self, context: CoordinatorContext) -> None:
+        self._context = context
+        self._runtime = context.runtime
+        self.epoch = context.epoch
+        self.may_decide = context.may_decide
+        self.publisher = Publisher(context.runtime, context.epoch, self._report)
+        self.membership = Membership(context, self._look_at)
+        self.balancer = Balancer(context, self.membership)
+        self.assigner = Assigner(context, self.membership, self.balancer, self.publisher)
+        self.pchannels = Pchannels(context, self.assigner.adopt)
+        owners = Owners(context, self.assigner.record)
         add_own = partial(self.pchannels.add, is_own=True)
-        self.channels = ChannelManager(means, owners, self.assigner.records, add_own)
-        self.broadcasts = BroadcastManager(means, owners)
-        operations = Operations(means, self.membership, self.assigner, self.balancer)
+        self.channels = ChannelManager(context, owners, self.assigner.records, add_own)
+        self.broadcasts = BroadcastManager(context, owners)
+        operations = Operations(context, self.membership, self.assigner, self.balancer)
         self.handlers: Mapping[type[Request[Any]], Handler] = {
             requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
@@ -119,7 +119,7 @@ class CoordinatorTerm:
 
     def _gauges(self, *, is_over: bool = False) -> None:
         """How things are; what nobody leads any more is 0."""
-        gauge = self._means.observer.gauge
+        gauge = self._context.observer.gauge
         gauge(Gauge.STREAM_LEADER, not is_over and self.may_decide())
         gauge(Gauge.STREAM_FOLLOWERS, self.publisher.streams)
         counts = (
@@ -136,8 +136,8 @@ class CoordinatorTerm:
         attempt = 0
         while True:
             try:
-                policy = (await self._means.records.load(POLICY)).record
-                level = await find_level(self._means.records)
+                policy = (await self._context.records.load(POLICY)).record
+                level = await find_level(self._context.records)
             except WoodpeckerError as error:
                 attempt += 1
                 _log.debug("policy cannot be read: %s", error)

@@ -358,7 +358,7 @@ def _admit(asked: Asked, txn: Txn | None, settings: StreamSettings) -> Admit:
 # ---------------------------------------------------------------------------- making facts
 
 
-def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
+def data_meta(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
     """The facts of an admitted batch, at the fold's next seq."""
     data = admit.data
     if data.begin:
@@ -366,10 +366,10 @@ def data_facts(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
     elif data.number >= 0:
         txn_id = open_txn(fold, data.producer, data.number)
         data = structs.replace(data, txn=NO_TXN if txn_id is None else txn_id)
-    return facts_of(fold, data, tick=tick, limit=limit, vcid=admit.vcid, count=admit.count)
+    return meta_of(fold, data, tick=tick, limit=limit, vcid=admit.vcid, count=admit.count)
 
 
-def facts_of(
+def meta_of(
     fold: Fold, body: Body, *, tick: int, limit: int, term: int = 0, vcid: int = 0, count: int = 1
 ) -> BatchMeta:
     """The facts of a batch at the fold's next seq. ``term`` 0: the fold's."""

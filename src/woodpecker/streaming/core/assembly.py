@@ -37,7 +37,7 @@ Content = TypeVar("Content")
 class Piece(Struct, Generic[Content], frozen=True, kw_only=True):
     """Messages of one log batch. ``content`` None: not held; read the batch at ``facts.seq`` again."""
 
-    facts: BatchMeta
+    meta: BatchMeta
     content: Content | None
 
 
@@ -106,19 +106,19 @@ class Assembly(Generic[Content]):
         self._assembly_bytes = assembly_bytes
         self._open: dict[int, _Open[Content]] = {}
 
-    def feed(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
+    def feed(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         """Take the next batch; what it makes deliverable.
 
         ``content`` None: only facts were read; the piece is delivered so.
         Raises: Corrupt: batches out of order, or a commit whose count differs from its bodies.
         """
-        if facts.seq != self.next_seq:
+        if meta.seq != self.next_seq:
             raise Corrupt(
-                f"stream batch at seq {facts.seq} where {self.next_seq} must follow",
-                where=f"seq {facts.seq}",
+                f"stream batch at seq {meta.seq} where {self.next_seq} must follow",
+                where=f"seq {meta.seq}",
             )
-        self.next_seq = facts.end
-        column, body = facts.column, facts.column.body
+        self.next_seq = meta.end
+        column, body = meta.column, meta.column.body
         match body:
             case Grant(producer=producer):  # of the whole pchannel
                 for txn in [id_ for id_, one in self._open.items() if one.producer == producer]:
@@ -128,11 +128,11 @@ class Assembly(Generic[Content]):
             case _ if column.vcid != self._vcid or self.is_gone:
                 return None
             case Data() if body.txn >= 0:
-                return self._transact(facts, body, content)
+                return self._transact(meta, body, content)
             case Data() | Broadcast():
-                return self._plain(facts, content)
+                return self._plain(meta, content)
             case Records():
-                return self._records(facts, content)
+                return self._records(meta, content)
             case Delete():
                 self.is_gone = True
                 for txn in list(self._open):
@@ -145,84 +145,82 @@ class Assembly(Generic[Content]):
         """Batches below ``seq`` that were not fed are of other channels, and no Grants."""
         self.next_seq = max(self.next_seq, seq)
 
-    def _plain(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
+    def _plain(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         start = self._start
         return self._delivered(
             Delivery(
-                pieces=(Piece(facts=facts, content=content),),
-                seq=facts.seq,
-                tick=facts.tick,
-                count=facts.messages,
-                low=facts.column.low,
-                term=facts.column.term,
-                skip=max(0, start.seq + (start.index > 0) - facts.seq),
+                pieces=(Piece(meta=meta, content=content),),
+                seq=meta.seq,
+                tick=meta.tick,
+                count=meta.messages,
+                low=meta.column.low,
+                term=meta.column.term,
+                skip=max(0, start.seq + (start.index > 0) - meta.seq),
             )
         )
 
-    def _records(self, facts: BatchMeta, content: Content | None) -> Delivery[Content] | None:
-        seq, start = facts.seq, self._start
+    def _records(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
+        seq, start = meta.seq, self._start
         return self._delivered(
             Delivery(
-                pieces=(Piece(facts=facts, content=content),),
+                pieces=(Piece(meta=meta, content=content),),
                 seq=seq,
-                tick=facts.tick,
-                count=facts.messages,
-                low=facts.column.low,
-                term=facts.column.term,
+                tick=meta.tick,
+                count=meta.messages,
+                low=meta.column.low,
+                term=meta.column.term,
                 is_txn=True,
-                skip=facts.messages if seq < start.seq else start.index if seq == start.seq else 0,
+                skip=meta.messages if seq < start.seq else start.index if seq == start.seq else 0,
             )
         )
 
     def _transact(
-        self, facts: BatchMeta, data: Data, content: Content | None
+        self, meta: BatchMeta, data: Data, content: Content | None
     ) -> Delivery[Content] | None:
         if data.begin:
             self._open[data.txn] = _Open(producer=data.producer)
         txn = self._open.get(data.txn)
         if txn is None:  # decided before, or begun before what was read
             is_cut = data.commit and data.txn < self._read_from
-            self.cut += is_cut and Position(facts.end - 1) >= self._start
+            self.cut += is_cut and Position(meta.end - 1) >= self._start
             return None
-        if facts.messages:
-            self._hold(txn, facts, data.size_bytes, content)
+        if meta.messages:
+            self._hold(txn, meta, data.size_bytes, content)
         if data.commit:
-            return self._commit(facts, data, txn)
+            return self._commit(meta, data, txn)
         if data.abort:
             self._drop(data.txn)
         return None
 
     def _hold(
-        self, txn: _Open[Content], facts: BatchMeta, size_bytes: int, content: Content | None
+        self, txn: _Open[Content], meta: BatchMeta, size_bytes: int, content: Content | None
     ) -> None:
         if content is not None and self.held_bytes + size_bytes <= self._assembly_bytes:
             txn.held_bytes += size_bytes
             self.held_bytes += size_bytes
-        elif not facts.column.body.commit:  # type: ignore[union-attr]
+        elif not meta.column.body.commit:  # type: ignore[union-attr]
             content = None
-        txn.pieces.append(Piece(facts=facts, content=content))
-        txn.messages += facts.messages
+        txn.pieces.append(Piece(meta=meta, content=content))
+        txn.messages += meta.messages
 
-    def _commit(
-        self, facts: BatchMeta, data: Data, txn: _Open[Content]
-    ) -> Delivery[Content] | None:
+    def _commit(self, meta: BatchMeta, data: Data, txn: _Open[Content]) -> Delivery[Content] | None:
         self._drop(data.txn)
         if txn.messages != data.entries:
             raise Corrupt(
-                f"transaction {data.txn}: {txn.messages} messages, its commit at seq {facts.seq} "
+                f"transaction {data.txn}: {txn.messages} messages, its commit at seq {meta.seq} "
                 f"says {data.entries}",
-                where=f"seq {facts.seq}",
+                where=f"seq {meta.seq}",
             )
-        seq, start = facts.end - 1, self._start
+        seq, start = meta.end - 1, self._start
         count = min(1, txn.messages) if data.join else txn.messages
         return self._delivered(
             Delivery(
                 pieces=tuple(txn.pieces),
                 seq=seq,
-                tick=facts.last_tick,
+                tick=meta.last_tick,
                 count=count,
-                low=facts.column.low,
-                term=facts.column.term,
+                low=meta.column.low,
+                term=meta.column.term,
                 is_txn=True,
                 is_joined=data.join,
                 skip=count if seq < start.seq else start.index if seq == start.seq else 0,

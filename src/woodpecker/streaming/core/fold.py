@@ -134,81 +134,79 @@ class Fold:
 
     # ------------------------------------------------------------------------------- applying
 
-    def apply(self, facts: BatchMeta) -> None:
+    def apply(self, meta: BatchMeta) -> None:
         """Take the next batch in.
 
         Raises: Corrupt: it cannot follow: another seq, a tick, term or limit that falls, a batch of a foreign or
         closed term, a sequence or epoch that is not its session's. The fold is unchanged.
         """
-        self._check(facts)
-        column = facts.column
+        self._check(meta)
+        column = meta.column
         if column.offset >= 0:
-            count = offsets.delivered(column.body, facts.count)
-            self.offsets[column.vcid] = offsets.counted(self.offsets[column.vcid], facts, count)
+            count = offsets.delivered(column.body, meta.count)
+            self.offsets[column.vcid] = offsets.counted(self.offsets[column.vcid], meta, count)
         match column.body:
             case Data() as data:
-                self._data(facts, data)
+                self._data(meta, data)
             case Term() as term:
-                self._begin_term(facts, term)
+                self._begin_term(meta, term)
             case Close():
                 self.is_closed = True
             case Create() as create:
-                self._create(facts, create)
+                self._create(meta, create)
             case Delete():
                 self._delete(column.vcid)
             case Trim(before=before):
                 self._trim(column.vcid, before)
             case Grant(producer=producer):
-                self._grant(facts, producer)
+                self._grant(meta, producer)
             case AbortTxn(txn=txn, reason=reason):
                 self._decide(txn, reason=reason)
             case Broadcast() as broadcast:
-                self._broadcast(facts, broadcast)
+                self._broadcast(meta, broadcast)
             case body:
-                self._apply_kafka(facts, body)
-        if self.counted_from >= 0 and facts.size_bytes:
-            self._weigh(facts)
-        self.next_seq, self.last_tick, self.limit = facts.end, facts.last_tick, column.limit
+                self._apply_kafka(meta, body)
+        if self.counted_from >= 0 and meta.size_bytes:
+            self._weigh(meta)
+        self.next_seq, self.last_tick, self.limit = meta.end, meta.last_tick, column.limit
 
-    def _check(self, facts: BatchMeta) -> None:
-        column, body = facts.column, facts.column.body
-        if facts.seq != self.next_seq or facts.count < 1:
-            raise self._corrupt(
-                facts, f"{facts.count} entries where seq {self.next_seq} must follow"
-            )
-        if facts.tick <= self.last_tick:
-            raise self._corrupt(facts, f"tick {facts.tick} after tick {self.last_tick}")
-        if column.limit <= facts.last_tick:
-            raise self._corrupt(facts, f"tick limit {column.limit} at tick {facts.last_tick}")
+    def _check(self, meta: BatchMeta) -> None:
+        column, body = meta.column, meta.column.body
+        if meta.seq != self.next_seq or meta.count < 1:
+            raise self._corrupt(meta, f"{meta.count} entries where seq {self.next_seq} must follow")
+        if meta.tick <= self.last_tick:
+            raise self._corrupt(meta, f"tick {meta.tick} after tick {self.last_tick}")
+        if column.limit <= meta.last_tick:
+            raise self._corrupt(meta, f"tick limit {column.limit} at tick {meta.last_tick}")
         if column.limit < self.limit and not isinstance(body, Close):
-            raise self._corrupt(facts, f"the tick limit falls from {self.limit} to {column.limit}")
+            raise self._corrupt(meta, f"the tick limit falls from {self.limit} to {column.limit}")
         if isinstance(body, Term):
             if column.term < self.term:
-                raise self._corrupt(facts, f"term {column.term} after term {self.term}")
+                raise self._corrupt(meta, f"term {column.term} after term {self.term}")
         elif column.term != self.term or self.is_closed:
             raise self._corrupt(
-                facts,
+                meta,
                 f"a batch of term {column.term} in {'closed ' * self.is_closed}term {self.term}",
             )
         if isinstance(body, Data):
-            self._check_session(facts, body)
-        if column.offset != self.first_offset(body, column.vcid, facts.count):
+            self._check_session(meta, body)
+        if column.offset != self.first_offset(body, column.vcid, meta.count):
             known = self.offsets.get(column.vcid)
-            raise self._corrupt(facts, f"its first offset is {column.offset}, counted is {known}")
+            raise self._corrupt(meta, f"its first offset is {column.offset}, counted is {known}")
 
-    def _check_session(self, facts: BatchMeta, data: Data) -> None:
+    def _check_session(self, meta: BatchMeta, data: Data) -> None:
         known = self.sessions.get(data.producer)
         epoch = data.epoch if known is None else known.epoch
         expected = 0 if known is None else known.last_sequence + 1
         if (data.epoch, data.sequence) != (epoch, expected):
             raise self._corrupt(
-                facts,
+                meta,
                 f"sequence {data.sequence} under epoch {data.epoch} of producer {data.producer!r}; "
                 f"its session is at {expected} under {epoch}",
             )
 
-    def _corrupt(self, facts: BatchMeta, what: str) -> Corrupt:
-        return Corrupt(f"stream batch at seq {facts.seq}: {what}", where=f"seq {facts.seq}")
+    def _corrupt(self, meta: BatchMeta, what: str) -> Corrupt:
+        return Corrupt(f"stream batch at seq {meta.seq}: {what}", where=f"seq {meta.seq}")
 
     # ----------------------------------------------------------------------------------- offsets
 
@@ -221,17 +219,17 @@ class Fold:
         known = self.offsets.get(vcid)
         return NO_OFFSET if known is None else known.next
 
-    def _begin_term(self, facts: BatchMeta, term: Term) -> None:
-        self.term, self.incarnation, self.is_closed = facts.column.term, term.incarnation, False
+    def _begin_term(self, meta: BatchMeta, term: Term) -> None:
+        self.term, self.incarnation, self.is_closed = meta.column.term, term.incarnation, False
         self.features, self.limits = max(self.features, term.features), term.limits
-        self._begin_counting(facts)
+        self._begin_counting(meta)
 
-    def _begin_counting(self, facts: BatchMeta) -> None:
+    def _begin_counting(self, meta: BatchMeta) -> None:
         """Channels from before go on at the number of seqs since their creation."""
         if self.counted_from >= 0 or self.features < COUNTING:
             return
-        self.counted_from = facts.seq
-        self.offsets.update(self.first_counted(facts.tick))
+        self.counted_from = meta.seq
+        self.offsets.update(self.first_counted(meta.tick))
 
     def first_counted(self, tick: int) -> dict[int, Offsets]:
         """What the channels from before had when counting began, at ``tick``; those that are still there."""
@@ -242,25 +240,25 @@ class Fold:
             if channel.seq < self.counted_from
         }
 
-    def _apply_kafka(self, facts: BatchMeta, body: Body) -> None:
+    def _apply_kafka(self, meta: BatchMeta, body: Body) -> None:
         match body:
             case Records():
-                self._records(facts, body)
+                self._records(meta, body)
             case Cut(before=before, offset=offset):
-                self._cut(facts.column.vcid, before, offset)
+                self._cut(meta.column.vcid, before, offset)
             case Keep(retention_age_s=age_s):
-                self._keep(facts.column.vcid, age_s)
+                self._keep(meta.column.vcid, age_s)
             case Commit() | Rebalance() | Forget():
-                self._group(facts, body)
+                self._group(meta, body)
 
-    def _weigh(self, facts: BatchMeta) -> None:
-        vcid = facts.column.vcid
+    def _weigh(self, meta: BatchMeta) -> None:
+        vcid = meta.column.vcid
         channel, marks = self.vchannels.get(vcid), self.kept.get(vcid, ())
         if channel is None:
             return
         if marks and channel.retention_age_s is not None:
-            marks = left(marks, 0, facts.tick - channel.retention_age_s * 1_000_000)
-        self.kept[vcid] = written(marks, facts.seq, facts.end, facts.tick, facts.size_bytes)
+            marks = left(marks, 0, meta.tick - channel.retention_age_s * 1_000_000)
+        self.kept[vcid] = written(marks, meta.seq, meta.end, meta.tick, meta.size_bytes)
 
     def _cut(self, vcid: int, before: int, offset: int) -> None:
         self._trim(vcid, before)
@@ -273,14 +271,14 @@ class Fold:
         if known is not None:
             self.vchannels[vcid] = replace(known, retention_age_s=age_s)
 
-    def _records(self, facts: BatchMeta, records: Records) -> None:
+    def _records(self, meta: BatchMeta, records: Records) -> None:
         if records.producer < 0:
             return
-        key = facts.column.vcid, records.producer
+        key = meta.column.vcid, records.producer
         session = self.kafka_sessions.pop(key, None)
         if session is None:
-            self._make_kafka_room(facts.tick)
-        self.kafka_sessions[key] = offsets.went_on(session, facts, records)
+            self._make_kafka_room(meta.tick)
+        self.kafka_sessions[key] = offsets.went_on(session, meta, records)
 
     def has_room_for_kafka(self, tick: int) -> bool:
         """Whether a Kafka producer not yet known in its channel may be introduced by a batch at ``tick``."""
@@ -301,14 +299,14 @@ class Fold:
                 return
             del self.kafka_sessions[key]
 
-    def _group(self, facts: BatchMeta, record: Commit | Rebalance | Forget) -> None:
+    def _group(self, meta: BatchMeta, record: Commit | Rebalance | Forget) -> None:
         before = self.groups.get(record.group, Group())
         after: Group | None
         match record:
             case Commit(offsets=offsets_):
-                after = committed(before, offsets_, facts.tick)
+                after = committed(before, offsets_, meta.tick)
             case Rebalance(generation=generation, left=members_left):
-                after = rebalanced(before, generation, facts.tick, members_left)
+                after = rebalanced(before, generation, meta.tick, members_left)
             case Forget(vcids=vcids):
                 after = forgotten(before, vcids)
         if after is None:
@@ -318,53 +316,51 @@ class Fold:
 
     # ------------------------------------------------------------------------ sessions and data
 
-    def _data(self, facts: BatchMeta, data: Data) -> None:
+    def _data(self, meta: BatchMeta, data: Data) -> None:
         session = self.sessions.pop(data.producer, None)
         if session is None:
-            self._make_room(facts.tick)
-            session = Session(epoch=data.epoch, last_tick=facts.tick)
+            self._make_room(meta.tick)
+            session = Session(epoch=data.epoch, last_tick=meta.tick)
         self.sessions[data.producer] = structs.replace(
-            session, last_sequence=data.sequence, last_tick=facts.last_tick
+            session, last_sequence=data.sequence, last_tick=meta.last_tick
         )
-        total = self._transact(facts, data)
-        result = tables.result_of(facts, data, total)
+        total = self._transact(meta, data)
+        result = tables.result_of(meta, data, total)
         session = self.sessions[data.producer]
         self.sessions[data.producer] = structs.replace(
             session, results=(*session.results, result)[-tables.KEPT_RESULTS :]
         )
 
-    def _transact(self, facts: BatchMeta, data: Data) -> int | None:
+    def _transact(self, meta: BatchMeta, data: Data) -> int | None:
         """The batch's part in its transaction; after a commit: messages of the whole."""
         if data.txn < 0:
             return None
         if data.begin:
-            self._begin(facts, data)
+            self._begin(meta, data)
         txn = self.open.get(data.txn)
         if txn is None:
             self.ignored += 1
             return None
-        entries = txn.entries + facts.messages
+        entries = txn.entries + meta.messages
         self.open[data.txn] = replace(
             txn, entries=entries, size_bytes=txn.size_bytes + data.size_bytes
         )
         if data.commit:
-            position = Position(
-                facts.end - 1, 0, facts.last_tick, facts.column.low, facts.column.term
-            )
+            position = Position(meta.end - 1, 0, meta.last_tick, meta.column.low, meta.column.term)
             self._decide(data.txn, position=position)
             return entries
         if data.abort:
             self._decide(data.txn, reason=BY_PRODUCER)
         return None
 
-    def _begin(self, facts: BatchMeta, data: Data) -> None:
+    def _begin(self, meta: BatchMeta, data: Data) -> None:
         self.open[data.txn] = Txn(
-            vcid=facts.column.vcid,
+            vcid=meta.column.vcid,
             producer=data.producer,
             epoch=data.epoch,
             number=data.number,
             keep_alive_ms=data.keep_alive_ms,
-            tick=facts.tick,
+            tick=meta.tick,
         )
         session = self.sessions[data.producer]
         self.sessions[data.producer] = structs.replace(
@@ -396,16 +392,16 @@ class Fold:
         for txn_id in doomed:
             self._decide(txn_id, reason=reason)
 
-    def _grant(self, facts: BatchMeta, producer: str) -> None:
+    def _grant(self, meta: BatchMeta, producer: str) -> None:
         if producer not in self.sessions:
-            self._make_room(facts.tick)
+            self._make_room(meta.tick)
         self._abort_all(REPLACED, producer=producer)
         known = self.sessions.pop(producer, None)
-        fresh = Session(epoch=facts.seq, last_tick=facts.tick, dropped=(facts.seq, -1))
+        fresh = Session(epoch=meta.seq, last_tick=meta.tick, dropped=(meta.seq, -1))
         self.sessions[producer] = (
             fresh
             if known is None
-            else structs.replace(known, epoch=facts.seq, last_tick=facts.tick, last_number=-1)
+            else structs.replace(known, epoch=meta.seq, last_tick=meta.tick, last_number=-1)
         )
 
     def has_room_for_session(self, tick: int) -> bool:
@@ -431,13 +427,13 @@ class Fold:
 
     # ------------------------------------------------------------------- channels and broadcasts
 
-    def _create(self, facts: BatchMeta, create: Create) -> None:
-        vcid = facts.column.vcid
+    def _create(self, meta: BatchMeta, create: Create) -> None:
+        vcid = meta.column.vcid
         if vcid not in self.vchannels and vcid not in self.deleted:
             self.vchannels[vcid] = Vchannel(
                 name=create.name,
-                seq=facts.seq,
-                tick=facts.tick,
+                seq=meta.seq,
+                tick=meta.tick,
                 retention_age_s=create.retention_age_s,
                 retention_bytes=create.retention_bytes,
             )
@@ -460,11 +456,11 @@ class Fold:
             if vcid in self.kept:
                 self.kept[vcid] = left(self.kept[vcid], before)
 
-    def _broadcast(self, facts: BatchMeta, broadcast: Broadcast) -> None:
+    def _broadcast(self, meta: BatchMeta, broadcast: Broadcast) -> None:
         if broadcast.floor > self.broadcast_floor:
             self.broadcast_floor = broadcast.floor
             for key in [key for key in self.broadcasts if key[0] < broadcast.floor]:
                 del self.broadcasts[key]
         if broadcast.id >= self.broadcast_floor:
-            place = Place(seq=facts.seq, tick=facts.tick, low=facts.column.low)
-            self.broadcasts.setdefault((broadcast.id, facts.column.vcid), place)
+            place = Place(seq=meta.seq, tick=meta.tick, low=meta.column.low)
+            self.broadcasts.setdefault((broadcast.id, meta.column.vcid), place)

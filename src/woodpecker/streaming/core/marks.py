@@ -164,27 +164,27 @@ class Marking:
         self._courses: dict[int, _Course] = {}
         self._cut = begin
 
-    def add(self, facts: BatchMeta, size_bytes: int) -> None:
+    def add(self, meta: BatchMeta, size_bytes: int) -> None:
         """The next batch of the log."""
         self.size_bytes += size_bytes
-        column = facts.column
-        if column.offset < 0 or facts.seq < self.begin:
+        column = meta.column
+        if column.offset < 0 or meta.seq < self.begin:
             return
         course = self._courses.get(column.vcid)
         if course is None:
             newest_ms = self._counted.get(column.vcid, NOTHING).newest_ms
-            mark = facts.seq, column.offset, newest_ms
+            mark = meta.seq, column.offset, newest_ms
             course = _Course(Marks(), self.size_bytes, mark, mark, newest_ms)
             self._courses[column.vcid] = course
             course.marks.add(mark)
         else:
-            if course.last[0] < self._cut <= facts.seq:
+            if course.last[0] < self._cut <= meta.seq:
                 course.kept = course.last
-            course.last = facts.seq, column.offset, course.newest_ms
+            course.last = meta.seq, column.offset, course.newest_ms
             if self.size_bytes - course.marked_at >= self.apart_bytes:
                 course.marked_at = self.size_bytes
                 course.marks.add(course.last)
-        course.newest_ms = max(course.newest_ms, newest_of(facts))
+        course.newest_ms = max(course.newest_ms, newest_of(meta))
 
     def before(self, vcid: int) -> tuple[int, int]:
         """See ``Span``."""

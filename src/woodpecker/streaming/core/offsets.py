@@ -73,25 +73,25 @@ def delivered(body: Body, entries: int) -> int:
     return 0
 
 
-def counted(before: Offsets, facts: BatchMeta, count: int) -> Offsets:
+def counted(before: Offsets, meta: BatchMeta, count: int) -> Offsets:
     """After a batch that delivered so many."""
-    newest_ms = max(before.newest_ms, newest_of(facts))
+    newest_ms = max(before.newest_ms, newest_of(meta))
     return Offsets(next=before.next + count, newest_ms=newest_ms, start=before.start)
 
 
-def newest_of(facts: BatchMeta) -> int:
+def newest_of(meta: BatchMeta) -> int:
     """The newest create time in a batch, milliseconds since 1970; our own messages have their tick."""
-    body = facts.column.body
-    return body.newest_ms if isinstance(body, Records) else facts.last_tick // 1000
+    body = meta.column.body
+    return body.newest_ms if isinstance(body, Records) else meta.last_tick // 1000
 
 
-def went_on(session: KafkaSession | None, facts: BatchMeta, records: Records) -> KafkaSession:
+def went_on(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:
     """The session after its next batch."""
-    written = Written(sequence=records.sequence, count=records.count, offset=facts.column.offset)
+    written = Written(sequence=records.sequence, count=records.count, offset=meta.column.offset)
     if session is None or session.epoch != records.epoch:
-        return KafkaSession(epoch=records.epoch, last_tick=facts.tick, results=(written,))
+        return KafkaSession(epoch=records.epoch, last_tick=meta.tick, results=(written,))
     results = (*session.results, written)[-KEPT_BATCHES:]
-    return structs.replace(session, last_tick=facts.tick, results=results)
+    return structs.replace(session, last_tick=meta.tick, results=results)
 
 
 def follows(session: KafkaSession | None, records: Records) -> bool:

@@ -84,16 +84,16 @@ class Place:
     low: int = -1
 
 
-def result_of(facts: BatchMeta, data: Data, total: int | None) -> Result:
+def result_of(meta: BatchMeta, data: Data, total: int | None) -> Result:
     """The answer to a batch; ``total``: messages of the transaction that it committed."""
     is_commit = total is not None
     return Result(
         sequence=data.sequence,
-        seq=facts.end - 1 if is_commit else facts.seq,
-        tick=facts.last_tick if is_commit else facts.tick,
-        count=facts.messages if total is None else total,
-        low=facts.column.low,
-        end=facts.end,
+        seq=meta.end - 1 if is_commit else meta.seq,
+        tick=meta.last_tick if is_commit else meta.tick,
+        count=meta.messages if total is None else total,
+        low=meta.column.low,
+        end=meta.end,
     )
 
 

@@ -30,7 +30,7 @@ class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
     end: int  # seq after all batches up to this slot
     content: Content | None  # None: an ephemeral that was dropped
     size_bytes: int
-    facts: BatchMeta | None
+    meta: BatchMeta | None
     vcid: int
     tick: int
 
@@ -54,11 +54,11 @@ class TailBuffer(Generic[Content]):
         self._lost = 0  # batches were evicted below this number
         self._ephemerals: deque[int] = deque()  # numbers of those not dropped
 
-    def append(self, facts: BatchMeta, content: Content, size_bytes: int) -> None:
+    def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> None:
         """The next acknowledged batch."""
-        assert facts.seq == self.next, f"batch {facts.seq} where {self.next} must follow"
-        self.next = facts.end
-        self._add(content, size_bytes, facts, facts.column.vcid, facts.tick)
+        assert meta.seq == self.next, f"batch {meta.seq} where {self.next} must follow"
+        self.next = meta.end
+        self._add(content, size_bytes, meta, meta.column.vcid, meta.tick)
 
     def append_ephemeral(
         self, vcid: int, tick: int, content: Content, size_bytes: int, *, most_bytes: int
@@ -110,14 +110,14 @@ class TailBuffer(Generic[Content]):
         freed = 0
         while self._head < len(self._slots) and freed < excess_bytes:
             slot = self._slots[self._head]
-            if slot.facts is not None and slot.end > visible:
+            if slot.meta is not None and slot.end > visible:
                 break
             self._slots[self._head] = structs.replace(
                 slot, content=None
             )  # only the list waits for a sweep
             self._head += 1
             freed += slot.size_bytes
-            if slot.facts is not None:
+            if slot.meta is not None:
                 self.first, self._lost = slot.end, slot.number + 1
             elif slot.content is not None:
                 self._ephemerals.popleft()
@@ -129,7 +129,7 @@ class TailBuffer(Generic[Content]):
         return freed
 
     def _add(
-        self, content: Content, size_bytes: int, facts: BatchMeta | None, vcid: int, tick: int
+        self, content: Content, size_bytes: int, meta: BatchMeta | None, vcid: int, tick: int
     ) -> int:
         number = self._base + len(self._slots)
         self.size_bytes += size_bytes
@@ -139,7 +139,7 @@ class TailBuffer(Generic[Content]):
                 end=self.next,
                 content=content,
                 size_bytes=size_bytes,
-                facts=facts,
+                meta=meta,
                 vcid=vcid,
                 tick=tick,
             )

@@ -29,10 +29,10 @@ _NOT_LOOKED_UP = Refusal(
 class ChannelAuthorizer:
     """Who has opened a stream, or asks. Made in the task that serves him."""
 
-    def __init__(self, guard: Authorizer) -> None:
-        self.caller = PRINCIPAL.get()
-        self.is_member = self.caller.who.is_member
-        self._guard = guard
+    def __init__(self, authorizer: Authorizer) -> None:
+        self.principal = PRINCIPAL.get()
+        self.is_member = self.principal.who.is_member
+        self._authorizer = authorizer
         self._rules: object = None
         self._known: dict[tuple[Right, int], Refusal | None] = {}
 
@@ -40,15 +40,15 @@ class ChannelAuthorizer:
         """Why he may not do that to a channel; None: he may, or there is none. Cheap: asked for each batch."""
         if self.is_member:
             return None
-        if self._rules is not self._guard.rules:
-            self._rules = self._guard.rules
+        if self._rules is not self._authorizer.rules:
+            self._rules = self._authorizer.rules
             self._known.clear()
         if (right, vcid) not in self._known:
             channel = fold.vchannels.get(vcid)
             if channel is None:
                 return None
-            if vcid not in self._guard.topics and self._guard.needs_topic(
-                channel.name, self.caller
+            if vcid not in self._authorizer.topics and self._authorizer.needs_topic(
+                channel.name, self.principal
             ):
                 return _NOT_LOOKED_UP
             self._known[right, vcid] = self._judge(right, channel.name, vcid)
@@ -60,11 +60,11 @@ class ChannelAuthorizer:
         It reads the channel's record once, and only if a grant depends on it. While the store is unreachable the
         caller is told to try again later.
         """
-        channel, topics = fold.vchannels.get(vcid), self._guard.topics
+        channel, topics = fold.vchannels.get(vcid), self._authorizer.topics
         if (
             channel is None
             or vcid in topics
-            or not self._guard.needs_topic(channel.name, self.caller)
+            or not self._authorizer.needs_topic(channel.name, self.principal)
         ):
             return
         with suppress(WoodpeckerError):
@@ -78,9 +78,11 @@ class ChannelAuthorizer:
         return self.problem(right, fold, vcid) is _NOT_LOOKED_UP
 
     def _judge(self, right: Right, name: str, vcid: int) -> Refusal | None:
-        refusal = self._guard.refusal(right, name, self.caller, self._guard.topics.get(vcid, ""))
+        refusal = self._authorizer.refusal(
+            right, name, self.principal, self._authorizer.topics.get(vcid, "")
+        )
         if refusal is not None:
-            self._guard.note(right, name, caller=self.caller, refused=refusal.message)
+            self._authorizer.note(right, name, principal=self.principal, refused=refusal.message)
         is_unseen = refusal is not None and refusal.kind is ErrorCode.NOT_FOUND
         return gone(vcid) if is_unseen else refusal
 
@@ -98,12 +100,12 @@ class ChannelAuthorizer:
                 refusal = (
                     self.problem(Right.READ, fold, vcid)
                     if vcid
-                    else self._guard.refusal(Right.OPERATE, "", self.caller)
+                    else self._authorizer.refusal(Right.OPERATE, "", self.principal)
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Right.MANAGE, fold, vcid)
             case requests.DescribeTransaction(producer=producer):
-                return replace(request, producer=own_name(self.caller, producer))
+                return replace(request, producer=own_name(self.principal, producer))
             case _ if isinstance(request, _OF_READERS):
                 refusal = self.problem(Right.READ, fold, request.vcid)
             case _:
@@ -124,4 +126,4 @@ class ChannelAuthorizer:
             case _:
                 return
         if vcid in fold.vchannels:
-            self._guard.note(what, fold.vchannels[vcid].name, caller=self.caller)
+            self._authorizer.note(what, fold.vchannels[vcid].name, principal=self.principal)

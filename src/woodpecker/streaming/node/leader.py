@@ -72,7 +72,7 @@ class NodeContext:
     clock: ToldClock
     node: str
     incarnation: str
-    guard: Authorizer
+    authorizer: Authorizer
     quotas: Quotas
 
 
@@ -97,7 +97,7 @@ class PchannelLeader:
 
     def __init__(
         self,
-        tools: NodeContext,
+        context: NodeContext,
         name: str,
         term: int,
         log: Log,
@@ -107,7 +107,7 @@ class PchannelLeader:
         earliest: int,
         level: int = LEVEL,
     ) -> None:
-        settings, runtime = tools.settings, tools.runtime
+        settings, runtime = context.settings, context.runtime
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
         self.name = name
         self.term = term
@@ -117,9 +117,9 @@ class PchannelLeader:
         self.settings = settings
         self.earliest = earliest
         self.index = index
-        self.tools = tools
+        self.context = context
         self.ended = asyncio.Event()
-        self.line = Sequencer(
+        self.sequencer = Sequencer(
             writer,
             runtime,
             fold,
@@ -129,12 +129,12 @@ class PchannelLeader:
             on_settled=self._settled,
             on_end=self._on_end,
         )
-        self.tail = tools.budget.open(fold.next_seq, lambda: writer.visible)
-        self.runs = Runs(log, runtime, tools.budget)
-        self.timers = Timers(self.line, runtime, max_age_ms=settings.transaction_max_age_ms)
-        self.audience = TailListeners()
+        self.tail = context.budget.open(fold.next_seq, lambda: writer.visible)
+        self.runs = Runs(log, runtime, context.budget)
+        self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
+        self.listeners = TailListeners()
         self.rate = RateState()
-        self.counts = Counts(tools.observer, name)
+        self.counts = Counts(context.observer, name)
         self.consumers = 0  # of all streams, also those that are about to begin
         self.reading = 0  # those of them that read the log
         self.written_bytes = 0  # acknowledged since the life began
@@ -156,8 +156,8 @@ class PchannelLeader:
     async def record_term(self) -> None:
         """Write the term record; once it is acknowledged the life serves. Raises: what has ended the writer."""
         limits = TableLimits(sessions=self.settings.sessions_per_pchannel)
-        body = Term(incarnation=self.tools.incarnation, features=self._level, limits=limits)
-        await self.written(self.line.write_control(body, term=self.term))
+        body = Term(incarnation=self.context.incarnation, features=self._level, limits=limits)
+        await self.written(self.sequencer.write_control(body, term=self.term))
 
     async def follow_level(self) -> None:
         """If the store's feature level was raised since this life began: say so in the log.
@@ -168,7 +168,7 @@ class PchannelLeader:
         if self._level >= LEVEL or now_ms < self._level_looked_ms + LOOK_AT_LEVEL_MS:
             return
         self._level_looked_ms = now_ms
-        level = await find_level(self.tools.records)
+        level = await find_level(self.context.records)
         if self._level < level <= LEVEL:
             self._level = level
             await self.record_term()
@@ -176,15 +176,15 @@ class PchannelLeader:
     async def record_close(self) -> None:
         """Write the close record: when it is acknowledged, so is all before it. Raises: as ``record_term``."""
         self.stop_admitting("this owner leaves")
-        await self.written(self.line.write_control(Close()))
+        await self.written(self.sequencer.write_control(Close()))
 
-    async def written(self, facts: BatchMeta) -> None:
+    async def written(self, meta: BatchMeta) -> None:
         """Wait until all up to ``facts`` is acknowledged. Raises: NotWritten, OutcomeUnknown, Fenced."""
         try:
             await self.settled()
         except Refused:
-            if self.line.acked < facts.end:
-                raise (self.line.ended or NotWritten("this life has ended")) from None
+            if self.sequencer.acked < meta.end:
+                raise (self.sequencer.ended or NotWritten("this life has ended")) from None
 
     async def settled(self) -> None:
         """Wait until all sequenced so far is acknowledged. Raises: Refused: MOVED."""
@@ -194,7 +194,7 @@ class PchannelLeader:
             if not done.done():
                 done.set_result(refusal)
 
-        self.line.after_all(answer)
+        self.sequencer.after_all(answer)
         refusal = await done
         if refusal is not None:
             raise Refused(refusal)
@@ -222,7 +222,7 @@ class PchannelLeader:
     @property
     def memory_bytes(self) -> int:
         """What it holds of messages, about."""
-        return self.tail.size_bytes + self.runs.size_bytes + self.line.queued_bytes
+        return self.tail.size_bytes + self.runs.size_bytes + self.sequencer.queued_bytes
 
     # --- who is connected ---
 
@@ -241,14 +241,14 @@ class PchannelLeader:
     @property
     def refusal(self) -> Refusal | None:
         """Why nothing is admitted; None: it serves."""
-        if self.line.ended is not None:
-            return moved(str(self.line.ended))
+        if self.sequencer.ended is not None:
+            return moved(str(self.sequencer.ended))
         return self._closing
 
     @property
     def pressure(self) -> Pressure:
         """What speaks against a batch now, beside its own state. An empty queue takes any batch."""
-        settings, queued = self.settings, self.line.queued_bytes
+        settings, queued = self.settings, self.sequencer.queued_bytes
         room = settings.queue_bytes - queued if queued else _ROOMY_BYTES
         return Pressure(
             is_rejecting=self.rate.mode is Mode.REJECT,
@@ -258,22 +258,22 @@ class PchannelLeader:
 
     def pressure_on(self, vcid: int) -> Pressure:
         """The same for one channel, whose quotas count."""
-        return self.tools.quotas.pressure(self.line.fold, vcid, self.pressure)
+        return self.context.quotas.pressure(self.sequencer.fold, vcid, self.pressure)
 
     def has_room(self, size_bytes: int) -> bool:
         """Whether ``wait_for_room`` would return at once."""
-        line = self.line
-        queued = line.queued_bytes
+        sequencer = self.sequencer
+        queued = sequencer.queued_bytes
         is_full = bool(queued) and queued + size_bytes > self.settings.queue_bytes
-        return line.ended is not None or not (line.wait_ms > 0 or is_full)
+        return sequencer.ended is not None or not (sequencer.wait_ms > 0 or is_full)
 
     async def wait_for_room(self, size_bytes: int) -> None:
         """Wait until clock and queue take so much more, before anything is judged."""
-        line, most = self.line, self.settings.queue_bytes
-        while not line.ended:
-            if line.wait_ms > 0:
-                await self.runtime.sleep_ms(min(line.wait_ms, _NAP_MS))
-            elif line.queued_bytes and line.queued_bytes + size_bytes > most:
+        sequencer, most = self.sequencer, self.settings.queue_bytes
+        while not sequencer.ended:
+            if sequencer.wait_ms > 0:
+                await self.runtime.sleep_ms(min(sequencer.wait_ms, _NAP_MS))
+            elif sequencer.queued_bytes and sequencer.queued_bytes + size_bytes > most:
                 self._room.clear()
                 await self._room.wait()
             else:
@@ -291,20 +291,22 @@ class PchannelLeader:
     @property
     def position(self) -> Position:
         """All below it is acknowledged."""
-        line = self.line
-        return Position(line.acked, tick=line.ticks.acked, low=line.low, term=self.term)
+        sequencer = self.sequencer
+        return Position(
+            sequencer.acked, tick=sequencer.ticks.acked, low=sequencer.low, term=self.term
+        )
 
     @property
     def proof_age_ms(self) -> int:
         """Time since the log was surely ours."""
-        return (self.line.monotonic_us - self.line.proven_us) // 1000
+        return (self.sequencer.monotonic_us - self.sequencer.proven_us) // 1000
 
     async def prove(self) -> None:
         """Return when the log was this owner's at some time after the call; one read serves all who wait.
 
         Raises: Refused: MOVED: it is not. UNAVAILABLE: nothing is known.
         """
-        begun_us = self.line.monotonic_us
+        begun_us = self.sequencer.monotonic_us
         try:
             is_mine = await self.writer.still_owner()
         except WoodpeckerError as error:
@@ -314,10 +316,10 @@ class PchannelLeader:
         result = "owner" if is_mine else "replaced"
         self.counts.add(Counter.STREAM_OWNERSHIP_CHECKS, result=result)
         if not is_mine:
-            self.line.end(NotWritten("another owner has taken the log over"))
-        if self.line.ended is not None:
-            raise Refused(moved(f"{self.name} is served elsewhere: {self.line.ended}"))
-        self.line.proven_us = max(self.line.proven_us, begun_us)
+            self.sequencer.end(NotWritten("another owner has taken the log over"))
+        if self.sequencer.ended is not None:
+            raise Refused(moved(f"{self.name} is served elsewhere: {self.sequencer.ended}"))
+        self.sequencer.proven_us = max(self.sequencer.proven_us, begun_us)
 
     def look_now_and_then(self) -> None:
         """For who says that there is nothing new: a replaced owner must not say so for ever. **P**
@@ -348,28 +350,32 @@ class PchannelLeader:
         """Everything before it is acknowledged: show it to those who are there."""
         slot = self.tail.append_ephemeral(ephemeral)
         if slot is not None:
-            self.audience.show(slot)
+            self.listeners.show(slot)
 
     def signal(self) -> int:
         """A tick at or below which nothing can come any more, as new as can be had.
 
         Idle at its limit, and somebody wants signals: one Limit batch makes room for some time.
         """
-        line = self.line
-        if line.ended is None and self._closing is None and line.oldest_unacked_us is None:
-            tick = line.ticks.unpersisted(line.clock_us)
+        sequencer = self.sequencer
+        if (
+            sequencer.ended is None
+            and self._closing is None
+            and sequencer.oldest_unacked_us is None
+        ):
+            tick = sequencer.ticks.unpersisted(sequencer.clock_us)
             if tick is not None:
-                line.ticks = line.ticks.took(tick)
+                sequencer.ticks = sequencer.ticks.took(tick)
                 self.counts.add(Counter.STREAM_SIGNALS, persisted="no")
-            elif self.audience.wants_ticks:
+            elif self.listeners.wants_ticks:
                 self._write_limit()
                 self._steps = self._steps.doubled()
-        self._signalled = max(self._signalled, line.signal)  # what was true stays true
+        self._signalled = max(self._signalled, sequencer.signal)  # what was true stays true
         return self._signalled
 
     def _write_limit(self) -> None:
         try:
-            self.line.write_control(Limit(), step_us=self._steps.step_us)
+            self.sequencer.write_control(Limit(), step_us=self._steps.step_us)
             self.counts.add(Counter.STREAM_SIGNALS, persisted="yes")
         except WoodpeckerError:
             return  # the line has ended, or has no room: the next time
@@ -380,9 +386,9 @@ class PchannelLeader:
         if self._is_closed:
             return  # late, after a stop that could not wait
         self.written_bytes += piece.size_bytes
-        self.counts.written(piece.facts.messages)
-        self.index.add(piece.facts, piece.size_bytes)
-        match piece.facts.column.body:
+        self.counts.written(piece.meta.messages)
+        self.index.add(piece.meta, piece.size_bytes)
+        match piece.meta.column.body:
             case Data() as data:
                 self._steps = self._first_steps  # no longer idle
                 if data.commit:
@@ -391,7 +397,7 @@ class PchannelLeader:
                     self.counts.add(Counter.STREAM_TXN_ABORTED, reason="producer")
             case AbortTxn():
                 self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
-        self.audience.show(self.tail.append(piece))
+        self.listeners.show(self.tail.append(piece))
 
     def _settled(self) -> None:
         self._room.set()

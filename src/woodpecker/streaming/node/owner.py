@@ -75,7 +75,7 @@ class PchannelOwner:
 
     def __init__(
         self,
-        tools: NodeContext,
+        context: NodeContext,
         client: Client,
         name: str,
         log_name: str,
@@ -84,8 +84,8 @@ class PchannelOwner:
         self.name = name
         self.log_name = log_name
         self.machine = machine.OwnerState()
-        self.life: PchannelLeader | None = None  # while it serves, or is closing
-        self._tools = tools
+        self.leader: PchannelLeader | None = None  # while it serves, or is closing
+        self._context = context
         self._client = client
         self._on_change = on_change
         self._progress = Progress()
@@ -100,7 +100,7 @@ class PchannelOwner:
         self._wake = asyncio.Event()
         self._rested = asyncio.Event()
         self._work: asyncio.Task[Event | None] | None = None
-        self._task = tools.runtime.spawn(self._run(), f"owner of {name}")
+        self._task = context.runtime.spawn(self._run(), f"owner of {name}")
 
     # --- wishes ---
 
@@ -121,7 +121,7 @@ class PchannelOwner:
     @property
     def serving(self) -> PchannelLeader | None:
         """The life that serves now."""
-        return self.life if self.machine.state is State.SERVING else None
+        return self.leader if self.machine.state is State.SERVING else None
 
     @property
     def is_unknown(self) -> bool:
@@ -131,24 +131,24 @@ class PchannelOwner:
     @property
     def status(self) -> PchannelStatus:
         """For coordinators."""
-        now, life = self.machine, self.life
+        now, leader = self.machine, self.leader
         return PchannelStatus(
             pchannel=self.name,
             term=now.term or now.wanted,
             state=now.state,
             done_bytes=self._progress.done,
             total_bytes=self._progress.total,
-            reason=now.reason or ("" if life is None else life.line.refused),
+            reason=now.reason or ("" if leader is None else leader.sequencer.refused),
             bytes_s=0.0 if self._upkeep is None else float(self._upkeep.bytes_s),
-            lag_ms=0 if life is None else (life.line.oldest_unacked_us or 0) // 1000,
-            memory_bytes=0 if life is None else life.memory_bytes,
-            vchannels=0 if life is None else len(life.line.fold.vchannels),
-            vchannels_limit=self._tools.settings.vchannels_per_pchannel,
-            messages_s=0 if life is None else life.counts.messages_s,
-            delivered_s=0 if life is None else life.counts.delivered_s,
+            lag_ms=0 if leader is None else (leader.sequencer.oldest_unacked_us or 0) // 1000,
+            memory_bytes=0 if leader is None else leader.memory_bytes,
+            vchannels=0 if leader is None else len(leader.sequencer.fold.vchannels),
+            vchannels_limit=self._context.settings.vchannels_per_pchannel,
+            messages_s=0 if leader is None else leader.counts.messages_s,
+            delivered_s=0 if leader is None else leader.counts.delivered_s,
             ticks_ahead_min=0
-            if life is None
-            else minutes_ahead(life.line.clock_us, self._tools.runtime.now_us()),
+            if leader is None
+            else minutes_ahead(leader.sequencer.clock_us, self._context.runtime.now_us()),
         )
 
     async def close(self) -> None:
@@ -158,17 +158,17 @@ class PchannelOwner:
         if work is not None:
             work.cancel()
         await asyncio.gather(self._task, *([work] if work else []), return_exceptions=True)
-        await self._stop_life(graceful=False)
+        await self._stop_leader(graceful=False)
 
     # --- the machine ---
 
     def _tell(self, event: Event) -> None:
         self.machine, effect = machine.step(self.machine, event)
         if isinstance(effect, machine.ReadRecord):
-            self._opening_ms = self._tools.runtime.monotonic_ms()
+            self._opening_ms = self._context.runtime.monotonic_ms()
         reason = _REASONS.get(type(event))
         if isinstance(effect, machine.Stop) and reason is not None:
-            self._tools.observer.count(Counter.STREAM_TERM_CHANGES, reason=reason)
+            self._context.observer.count(Counter.STREAM_TERM_CHANGES, reason=reason)
         if effect is not None:
             self._effects.append(effect)
             if isinstance(effect, machine.Stop) and self._work is not None:
@@ -185,7 +185,7 @@ class PchannelOwner:
                 await self._wake.wait()
             effect = self._effects.popleft()
             name = f"{type(effect).__name__} of {self.name}"
-            self._work = self._tools.runtime.spawn(self._carry_out(effect), name)
+            self._work = self._context.runtime.spawn(self._carry_out(effect), name)
             outcome = (await asyncio.gather(self._work, return_exceptions=True))[0]
             self._work = None
             if isinstance(outcome, Exception):
@@ -208,7 +208,7 @@ class PchannelOwner:
                 case machine.Serve():
                     self._serve()
                 case machine.Stop(graceful=graceful):
-                    await self._stop_life(graceful=graceful)
+                    await self._stop_leader(graceful=graceful)
                     return machine.Stopped()
                 case _Examine():
                     return await self._examine()
@@ -219,7 +219,7 @@ class PchannelOwner:
 
     async def _patiently(self, work: Callable[[], Awaitable[Event]]) -> Event:
         """Do it; a store that is away is asked again for some time. Raises: Broken."""
-        runtime = self._tools.runtime
+        runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PATIENCE_MS
         while True:
             try:
@@ -235,9 +235,9 @@ class PchannelOwner:
 
     async def _read_record(self, term: int) -> Event:
         """Is it ours? Is this node fit? And the checkpoint, before anybody is fenced."""
-        tools = self._tools
+        context = self._context
         seen, self._level = await asyncio.gather(
-            tools.records.load(PCHANNELS.key(self.name)), find_level(tools.records)
+            context.records.load(PCHANNELS.key(self.name)), find_level(context.records)
         )
         record = seen.record
         self._has_record = record is not None
@@ -246,7 +246,7 @@ class PchannelOwner:
             record is not None
             and owner is not None
             and (record.term, owner.node, owner.incarnation)
-            == (term, tools.node, tools.incarnation)
+            == (term, context.node, context.incarnation)
         )
         if record is None or not is_mine:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
@@ -254,13 +254,13 @@ class PchannelOwner:
         if self._level > LEVEL:
             raise Broken(f"the service is at feature level {self._level}, this node knows {LEVEL}")
         self._log = await self._client.open_log(self.log_name)
-        self._checkpoint = await load_checkpoint(tools.records, self._log, tools.runtime)
+        self._checkpoint = await load_checkpoint(context.records, self._log, context.runtime)
         self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
 
     def _check_clock(self) -> None:
         """Whether a term may begin by this node's clock. Raises: Broken."""
-        if jumped_us := self._tools.clock.jumped_us:
+        if jumped_us := self._context.clock.jumped_us:
             raise Broken(
                 f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: "
                 "no term begins by it before coordinators have judged it"
@@ -269,7 +269,7 @@ class PchannelOwner:
     async def _open_writer(self, term: int) -> Event:
         assert self._log is not None
         try:
-            self._writer = await self._log.open_writer(claim=(term, self._tools.incarnation))
+            self._writer = await self._log.open_writer(claim=(term, self._context.incarnation))
         except (Conflict, LogEnded, NotFound) as error:
             _log.warning("%s: the log refuses term %d: %s", self.name, term, error)
             return machine.ClaimRefused()
@@ -286,20 +286,22 @@ class PchannelOwner:
             earliest = await self._log.earliest()
             if fold.next_seq < earliest:
                 # the owner before went on until it was fenced, and trimmed
-                fold = await load_checkpoint(self._tools.records, self._log, self._tools.runtime)
+                fold = await load_checkpoint(
+                    self._context.records, self._log, self._context.runtime
+                )
             index = OffsetIndex(self._log, fold)
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
         except WoodpeckerError as error:
             raise Broken(str(error)) from error
         self._check_clock()  # again, because folding takes time
-        ahead_us = fold.last_tick - self._tools.runtime.now_us()
+        ahead_us = fold.last_tick - self._context.runtime.now_us()
         if ahead_us > MOST_JUMP_US:
             _log.error(
                 "%s: its ticks are %d s ahead of this node's clock: an owner had a clock that was ahead",
                 self.name, ahead_us // 1_000_000,
             )  # fmt: skip
-        life = self.life = PchannelLeader(
-            self._tools,
+        leader = self.leader = PchannelLeader(
+            self._context,
             self.name,
             term,
             self._log,
@@ -310,18 +312,18 @@ class PchannelOwner:
             self._level,
         )
         try:
-            await life.record_term()
+            await leader.record_term()
         except WoodpeckerError as error:
             _log.warning("%s: its term record was not written: %s", self.name, error)
             return await self._examine()
         return machine.TermRecorded()
 
     def _serve(self) -> None:
-        assert self.life is not None
-        observer, now_ms = self._tools.observer, self._tools.runtime.monotonic_ms()
+        assert self.leader is not None
+        observer, now_ms = self._context.observer, self._context.runtime.monotonic_ms()
         observer.observe(Histogram.STREAM_OPEN, now_ms - self._opening_ms)
         observer.count(Counter.STREAM_TERM_CHANGES, reason="opened")
-        self._upkeep = Upkeep(self.life, self._lost, replayed=self._progress.total)
+        self._upkeep = Upkeep(self.leader, self._lost, replayed=self._progress.total)
         self._on_change()
 
     def _lost(self) -> None:
@@ -331,7 +333,7 @@ class PchannelOwner:
 
     async def _examine(self) -> Event:
         """Whether the manifest still shows our claim; when that cannot be known, the claim will tell."""
-        runtime = self._tools.runtime
+        runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PROOF_PATIENCE_MS
         is_mine = True
         while self._writer is not None:
@@ -349,31 +351,33 @@ class PchannelOwner:
 
     # --- ending ---
 
-    async def _stop_life(self, *, graceful: bool) -> None:
+    async def _stop_leader(self, *, graceful: bool) -> None:
         """Nothing of the old life is left afterwards. Never raises for the stores' sake."""
-        life, writer, upkeep = self.life, self._writer, self._upkeep
-        if life is not None:
-            life.stop_admitting("this owner leaves")
+        leader, writer, upkeep = self.leader, self._writer, self._upkeep
+        if leader is not None:
+            leader.stop_admitting("this owner leaves")
         if upkeep is not None:
             await upkeep.stop()
-        if graceful and life is not None and upkeep is not None:
-            await self._within_patience(self._leave(life, upkeep))
+        if graceful and leader is not None and upkeep is not None:
+            await self._within_patience(self._leave(leader, upkeep))
         if writer is not None:
             await self._within_patience(writer.close())
-        if life is not None:
-            life.line.end(NotWritten("this owner leaves"))
-            life.leave(max(self.machine.wanted, life.term))
-            await life.close()
-        self.life = self._writer = self._upkeep = self._log = None
+        if leader is not None:
+            leader.sequencer.end(NotWritten("this owner leaves"))
+            leader.leave(max(self.machine.wanted, leader.term))
+            await leader.close()
+        self.leader = self._writer = self._upkeep = self._log = None
         self._progress = Progress()
 
-    async def _leave(self, life: PchannelLeader, upkeep: Upkeep) -> None:
+    async def _leave(self, leader: PchannelLeader, upkeep: Upkeep) -> None:
         """The close record after all that is in flight; then checkpoint and end of the writer, side by side."""
-        await life.record_close()
-        await asyncio.gather(upkeep.write_checkpoint(), life.writer.close(), return_exceptions=True)
+        await leader.record_close()
+        await asyncio.gather(
+            upkeep.write_checkpoint(), leader.writer.close(), return_exceptions=True
+        )
 
     async def _within_patience(self, work: Coroutine[Any, Any, Any]) -> None:
         """Who waits for us waits no longer; the fence does the rest."""
         with contextlib.suppress(WoodpeckerError, Refused, TimeoutError):
-            async with asyncio.timeout(self._tools.settings.release_timeout_ms / 1000):
+            async with asyncio.timeout(self._context.settings.release_timeout_ms / 1000):
                 await work

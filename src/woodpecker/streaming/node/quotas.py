@@ -35,8 +35,8 @@ CHANNELS_A_TURN = 1_000
 class Quotas:
     """See the module. One event loop; cheap where there are none."""
 
-    def __init__(self, guard: Authorizer, runtime: Runtime) -> None:
-        self._guard = guard
+    def __init__(self, authorizer: Authorizer, runtime: Runtime) -> None:
+        self._authorizer = authorizer
         self._runtime = runtime
         self._buckets: dict[str, Bucket] = {}  # by the names of the quota, as all that follow
         self._wrote: Counter[str] = Counter()  # since it was told last
@@ -56,7 +56,7 @@ class Quotas:
         Args:
             rate: False for a batch that has already waited for ``throttle_ms``.
         """
-        rules, channel = self._guard.rules, fold.vchannels.get(vcid)
+        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return found
         now_ms = self._runtime.monotonic_ms()
@@ -70,7 +70,7 @@ class Quotas:
 
     def throttle_ms(self, fold: Fold, vcid: int) -> int:
         """How long a producer that cannot be refused for the moment must wait before it writes."""
-        rules, channel = self._guard.rules, fold.vchannels.get(vcid)
+        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or channel is None:
             return 0
         now_ms, wait_ms = self._runtime.monotonic_ms(), 0
@@ -101,7 +101,7 @@ class Quotas:
 
     def wrote(self, pchannel: str, fold: Fold, vcid: int, size_bytes: int) -> None:
         """A batch was taken."""
-        rules, channel = self._guard.rules, fold.vchannels.get(vcid)
+        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return
         now_ms = self._runtime.monotonic_ms()
@@ -123,7 +123,7 @@ class Quotas:
 
     async def weigh(self, pchannel: str, fold: Fold, earliest: int, clock_us: int) -> None:
         """Count what the channels of a pchannel keep now; call it each second."""
-        rules = self._guard.rules
+        rules = self._authorizer.rules
         found: Counter[str] = Counter()
         if rules is not None and any(quota.bytes_kept for quota in rules.quotas.values()):
             for number, (vcid, marks) in enumerate(list(fold.kept.items()), 1):
@@ -147,7 +147,7 @@ class Quotas:
 
     def consumer_problem(self, fold: Fold, vcid: int) -> Refusal | None:
         """Why no more may consume that channel; None: one may."""
-        rules, channel = self._guard.rules, fold.vchannels.get(vcid)
+        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return None
         return consumers_problem(rules, channel.name, self._consumers, self._others)
@@ -175,7 +175,7 @@ class Quotas:
             self._others.clear()
         if now_ms - self._told_ms < TELL_MS:
             return self._use
-        rules, seconds = self._guard.rules or Rules(), (now_ms - self._told_ms) / 1000
+        rules, seconds = self._authorizer.rules or Rules(), (now_ms - self._told_ms) / 1000
         for names, quota in rules.quotas.items():
             self._kept_problem(names, quota, now_ms)  # notes since when
         found = [self._use_of(rules, names, seconds) for names in rules.quotas]

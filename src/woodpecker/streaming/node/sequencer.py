@@ -19,7 +19,7 @@ from woodpecker import LogWriter
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core.admission import Admit, data_facts, facts_of
+from woodpecker.streaming.core.admission import Admit, data_meta, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Limit
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -130,16 +130,16 @@ class Sequencer:
     def low(self) -> int:
         """Where reading must begin to see whole all that is delivered at ``acked`` or later."""
         first = self._batches[0].piece if self._batches else None
-        open_ended = [self._lost, None if first is None else first.facts]
+        open_ended = [self._lost, None if first is None else first.meta]
         return min(
-            (facts.column.low for facts in open_ended if facts is not None), default=self.fold.low
+            (meta.column.low for meta in open_ended if meta is not None), default=self.fold.low
         )
 
     def acked_offset(self, vcid: int) -> int:
         """Offset after all that is acknowledged in a channel; 0: nobody counts it."""
         for waiting in self._batches:
             assert waiting.piece is not None
-            column = waiting.piece.facts.column
+            column = waiting.piece.meta.column
             if column.vcid == vcid and column.offset >= 0:
                 return column.offset
         known = self.fold.offsets.get(vcid)
@@ -162,8 +162,8 @@ class Sequencer:
         clock_us = self.clock_us
         tick = self.ticks.first(clock_us)
         limit = self._limit(tick + admit.count - 1, clock_us)
-        facts = data_facts(self.fold, admit, tick=tick, limit=limit)
-        return self._submit(facts, messages or NOTHING, size_bytes, answer, headers)
+        meta = data_meta(self.fold, admit, tick=tick, limit=limit)
+        return self._submit(meta, messages or NOTHING, size_bytes, answer, headers)
 
     def write_control(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
@@ -176,10 +176,10 @@ class Sequencer:
             limit = tick + 1  # exact: nothing un-persisted is ticked any more
         else:
             limit = self._limit(tick, clock_us, step_us)
-        facts = facts_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
-        type_ = type_of(facts)
+        meta = meta_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
+        type_ = type_of(meta)
         messages = Messages(payloads=[payload], types=[type_] if type_ else ())
-        return self._submit(facts, messages, len(payload), answer, None)
+        return self._submit(meta, messages, len(payload), answer, None)
 
     def after_all(
         self, answer: Answer, *, tick: int | None = None, is_repeat: bool = False
@@ -229,7 +229,7 @@ class Sequencer:
 
     def _submit(
         self,
-        facts: BatchMeta,
+        meta: BatchMeta,
         messages: Messages,
         size_bytes: int,
         answer: Answer | None,
@@ -237,10 +237,10 @@ class Sequencer:
     ) -> BatchMeta:
         if self.ended is not None:
             raise self.ended
-        if self._writer.next_seq != facts.seq:  # the writer gave up what the fold already holds
+        if self._writer.next_seq != meta.seq:  # the writer gave up what the fold already holds
             self.end(NotWritten("batches before this one were refused by the writer"))
             raise NotWritten("this owner's life has ended; a new one begins")
-        column = encode_column(facts.column)
+        column = encode_column(meta.column)
         if len(column) > COLUMN_MAX_BYTES:
             raise InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
         try:
@@ -249,35 +249,35 @@ class Sequencer:
             self.refused = str(error)
             raise
         self.refused = ""
-        size_bytes += ENTRY_OVERHEAD_BYTES * facts.count
+        size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
         self.fold.apply(
-            facts
+            meta
         )  # before it can be in the log: what cannot be folded must not get there
         try:
             future = self._writer.submit_many(
                 messages.payloads,
                 headers=headers,
-                timestamps_us=range(facts.tick, facts.last_tick + 1),
+                timestamps_us=range(meta.tick, meta.last_tick + 1),
                 column=column,
             )
         except WoodpeckerError as error:
-            self._lost = facts
+            self._lost = meta
             self.end(error)  # the fold holds it
             raise
         waiting = _Waiting(
             answer=answer,
             future=future,
-            piece=LogBatch(facts, size_bytes, messages),
+            piece=LogBatch(meta, size_bytes, messages),
             sent_us=self.monotonic_us,
-            tick=facts.tick,
+            tick=meta.tick,
         )
         self._waiting.append(waiting)
         self._batches.append(waiting)
         self.queued_bytes += size_bytes
-        is_close = isinstance(facts.column.body, Close)
-        self.ticks = self.ticks.sequenced(facts.last_tick, facts.column.limit, is_close=is_close)
+        is_close = isinstance(meta.column.body, Close)
+        self.ticks = self.ticks.sequenced(meta.last_tick, meta.column.limit, is_close=is_close)
         future.add_done_callback(self._answered)
-        return facts
+        return meta
 
     def _answered(self, _: asyncio.Future[Any]) -> None:
         try:
@@ -311,13 +311,13 @@ class Sequencer:
         self.queued_bytes -= piece.size_bytes
         error = _error_of(waiting.future)
         if error is not None:
-            if self._lost is None or piece.facts.seq < self._lost.seq:
-                self._lost = piece.facts
+            if self._lost is None or piece.meta.seq < self._lost.seq:
+                self._lost = piece.meta
             self.end(error)
             return refusal_of(error)
-        self.acked = piece.facts.end
+        self.acked = piece.meta.end
         self.proven_us = max(self.proven_us, waiting.sent_us)
-        self.ticks = self.ticks.acknowledged(piece.facts.last_tick)
+        self.ticks = self.ticks.acknowledged(piece.meta.last_tick)
         self._on_acked(piece)
         return None
 

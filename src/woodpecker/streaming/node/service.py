@@ -95,7 +95,7 @@ class StreamingNode:
         dialer: Dialer | None = None,
         settings: StreamSettings = DEFAULTS,
         observer: Observer = SILENT,
-        guard: Authorizer | None = None,
+        authorizer: Authorizer | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node = node
@@ -114,8 +114,8 @@ class StreamingNode:
             on_change=self._record_changed,
             on_lost=self._session_lost,
         )
-        guard = guard or Authorizer(Keyring(runtime=runtime), runtime)
-        self._tools = NodeContext(
+        authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
+        self._context = NodeContext(
             runtime=runtime,
             records=records,
             observer=observer,
@@ -128,13 +128,13 @@ class StreamingNode:
             clock=ToldClock(runtime),
             node=node,
             incarnation=self._session.incarnation,
-            guard=guard,
-            quotas=Quotas(guard, runtime),
+            authorizer=authorizer,
+            quotas=Quotas(authorizer, runtime),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = count()
-        self._statuses = Statuses(self._tools, self._owners)
+        self._statuses = Statuses(self._context, self._owners)
         self._is_stopping = False
 
     # --- life of the process ---
@@ -157,7 +157,7 @@ class StreamingNode:
     @property
     def runtime(self) -> Runtime:
         """Its clock, and where its tasks run."""
-        return self._tools.runtime
+        return self._context.runtime
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
         """Call it when an owner here begins to serve, or ends. Returns: how to stop that."""
@@ -221,7 +221,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ProduceHello):
             raise _no_hello(hello)
-        await Production(self._life_for(hello), stream).run()
+        await Production(self._leader_for(hello), stream).run()
 
     async def consume(self, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
         """Serve one Consume stream until it ends. Raises: Refused: MOVED."""
@@ -230,7 +230,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ConsumeHello):
             raise _no_hello(hello)
-        await Consumption(self._life_for(hello), stream).run()
+        await Consumption(self._leader_for(hello), stream).run()
 
     async def handle(self, request: Request[Reply]) -> Reply:
         """Unary requests of the HandlerService."""
@@ -266,22 +266,26 @@ class StreamingNode:
             text = f"{type(request).__name__} is not known here"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         name = request.pchannel  # type: ignore[attr-defined]  # all of these have one
-        life = self.life_of(name)
-        visitor = ChannelAuthorizer(self._tools.guard)
-        await visitor.look_up(self._tools.records, life.line.fold, getattr(request, "vcid", 0))
-        reply = await _ANSWERS[type(request)](life, visitor.check(request, life.line.fold))
-        visitor.note_done(request, life.line.fold)
+        leader = self.leader_of(name)
+        channel_authorizer = ChannelAuthorizer(self._context.authorizer)
+        await channel_authorizer.look_up(
+            self._context.records, leader.sequencer.fold, getattr(request, "vcid", 0)
+        )
+        reply = await _ANSWERS[type(request)](
+            leader, channel_authorizer.check(request, leader.sequencer.fold)
+        )
+        channel_authorizer.note_done(request, leader.sequencer.fold)
         return reply
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
-        life, visitor = (
-            self.life_of(request.pchannel, request.term),
-            ChannelAuthorizer(self._tools.guard),
+        leader, channel_authorizer = (
+            self.leader_of(request.pchannel, request.term),
+            ChannelAuthorizer(self._context.authorizer),
         )
-        await visitor.look_up(self._tools.records, life.line.fold, request.vcid)
-        visitor.check(request, life.line.fold)
-        written = await append_control(life, request)
-        visitor.note_done(request, life.line.fold)
+        await channel_authorizer.look_up(self._context.records, leader.sequencer.fold, request.vcid)
+        channel_authorizer.check(request, leader.sequencer.fold)
+        written = await append_control(leader, request)
+        channel_authorizer.note_done(request, leader.sequencer.fold)
         return written
 
     def _assign(self, request: requests.Assign) -> frames.PchannelStatus:
@@ -291,7 +295,7 @@ class StreamingNode:
         if owner is None:
             self._forget_unknown()
             owner = PchannelOwner(
-                self._tools, self._client, request.pchannel, request.log, self._owner_changed
+                self._context, self._client, request.pchannel, request.log, self._owner_changed
             )
             self._owners[request.pchannel] = owner
         owner.assign(request.term)
@@ -302,7 +306,7 @@ class StreamingNode:
         for name, owner in list(self._owners.items()):
             if owner.is_unknown:
                 del self._owners[name]
-                self._tools.runtime.spawn(owner.close(), f"forget {name}")
+                self._context.runtime.spawn(owner.close(), f"forget {name}")
 
     def _release(self, request: requests.Release) -> frames.PchannelStatus:
         self._check_incarnation(request.incarnation)
@@ -318,22 +322,22 @@ class StreamingNode:
         if self._is_stopping or incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} lives as {self.incarnation}, not {incarnation}"))
 
-    def _life_for(self, hello: frames.ProduceHello | frames.ConsumeHello) -> PchannelLeader:
+    def _leader_for(self, hello: frames.ProduceHello | frames.ConsumeHello) -> PchannelLeader:
         if hello.incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} was started anew: ask for a newer map"))
-        return self.life_of(hello.pchannel, hello.term)
+        return self.leader_of(hello.pchannel, hello.term)
 
-    def life_of(self, pchannel: str, term: int | None = None) -> PchannelLeader:
+    def leader_of(self, pchannel: str, term: int | None = None) -> PchannelLeader:
         """The life that serves it. Raises: Refused: MOVED."""
         owner = self._owners.get(pchannel)
-        life = None if owner is None else owner.serving
-        if owner is None or life is None or life.refusal is not None:
+        leader = None if owner is None else owner.serving
+        if owner is None or leader is None or leader.refusal is not None:
             known = 0 if owner is None else owner.machine.wanted
             raise Refused(moved(f"{pchannel} is not served by node {self.node} now", term=known))
-        if term is not None and term != life.term:
-            text = f"{pchannel} is served by node {self.node} under term {life.term}, not {term}"
-            raise Refused(moved(text, term=life.term))
-        return life
+        if term is not None and term != leader.term:
+            text = f"{pchannel} is served by node {self.node} under term {leader.term}, not {term}"
+            raise Refused(moved(text, term=leader.term))
+        return leader
 
 
 def _no_hello(frame: object) -> Refused:

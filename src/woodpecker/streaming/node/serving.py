@@ -22,7 +22,7 @@ class Serving(Protocol):
     name: str  # of the pchannel
     term: int
     log: Log
-    line: Sequencer
+    sequencer: Sequencer
     tail: Tail
     runs: Runs
     runtime: Runtime

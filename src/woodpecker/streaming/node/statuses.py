@@ -22,8 +22,8 @@ class Statuses:
         is_known: a coordinator has asked, in this life.
     """
 
-    def __init__(self, tools: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
-        self._tools = tools
+    def __init__(self, context: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
+        self._context = context
         self._owners = owners
         self._changed: dict[int, asyncio.Event] = {}
         self._streams = 0
@@ -43,7 +43,7 @@ class Statuses:
         self._streams += 1
         number = self._streams
         changed = self._changed[number] = asyncio.Event()
-        spawn = self._tools.runtime.spawn
+        spawn = self._context.runtime.spawn
         tasks = [
             spawn(self._tell(outbox, changed), "tell status"),
             spawn(self._hear(stream, outbox), "watch a Status stream"),
@@ -72,19 +72,19 @@ class Statuses:
 
     async def _beat(self, changed: asyncio.Event) -> None:
         while True:
-            await self._tools.runtime.sleep_ms(BEAT_MS)
+            await self._context.runtime.sleep_ms(BEAT_MS)
             changed.set()
 
     def _frame(self, news: list[frames.PchannelStatus], *, is_full: bool) -> frames.NodeStatus:
-        tools = self._tools
+        context = self._context
         return frames.NodeStatus(
-            node=tools.node,
-            incarnation=tools.incarnation,
+            node=context.node,
+            incarnation=context.incarnation,
             is_full=is_full,
             pchannels=news,
-            clock_us=tools.clock.tell(),
-            memory_bytes=tools.budget.size_bytes,
-            quotas=tools.quotas.use,
+            clock_us=context.clock.tell(),
+            memory_bytes=context.budget.size_bytes,
+            quotas=context.quotas.use,
         )
 
     async def _hear(
@@ -95,8 +95,8 @@ class Statuses:
         """Until whoever watches has gone."""
         try:
             while (frame := await stream.receive()) is not None:
-                self._tools.quotas.hear(frame.others)
-                self._tools.clock.hear(frame.agreed_us)
+                self._context.quotas.hear(frame.others)
+                self._context.clock.hear(frame.agreed_us)
         except Refused:
             pass
         outbox.end()

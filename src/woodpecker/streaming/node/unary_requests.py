@@ -28,34 +28,34 @@ from woodpecker.streaming.node.read.starts import channel_of
 from woodpecker.streaming.node.sequencer import refusal_of
 
 
-async def read_point(life: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
+async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
     """What is acknowledged now, once it is proven that nobody else can have acknowledged more.
 
     Raises: Refused: MOVED, GONE, UNAVAILABLE.
     """
-    await channel_of(life, request.vcid)
-    position = life.position
-    await life.prove()
-    read_bytes, own_bytes = life.runs.used_bytes.get(request.vcid, (0, 0))
+    await channel_of(leader, request.vcid)
+    position = leader.position
+    await leader.prove()
+    read_bytes, own_bytes = leader.runs.used_bytes.get(request.vcid, (0, 0))
     return requests.ReadPoint(position=position, read_bytes=read_bytes, own_bytes=own_bytes)
 
 
-async def roll(life: PchannelLeader, _request: requests.Roll) -> requests.Done:
+async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done:
     """Begin a new segment of the log: options that were changed count from there on."""
-    life.writer.roll()
+    leader.writer.roll()
     return requests.Done()
 
 
 async def describe_transaction(
-    life: PchannelLeader, request: requests.DescribeTransaction
+    leader: PchannelLeader, request: requests.DescribeTransaction
 ) -> requests.TransactionState:
     """Of everything sequenced so far, when that is acknowledged and the log was still ours.
 
     Raises: Refused: MOVED, UNAVAILABLE.
     """
-    found = describe(life.line.fold, request.producer, request.epoch, request.txn_number)
-    await life.settled()
-    await life.prove()
+    found = describe(leader.sequencer.fold, request.producer, request.epoch, request.txn_number)
+    await leader.settled()
+    await leader.prove()
     if not isinstance(found, Verdict):
         return requests.TransactionState(state=found)
     if found.position is None:
@@ -64,15 +64,15 @@ async def describe_transaction(
 
 
 async def committed(
-    life: PchannelLeader, request: requests.GetCommitted
+    leader: PchannelLeader, request: requests.GetCommitted
 ) -> requests.CommittedOffsets:
     """What a group of Kafka's consumers has committed, when all of it is acknowledged and the log was still ours.
 
     Raises: Refused: MOVED, UNAVAILABLE.
     """
-    await life.settled()
-    await life.prove()
-    group = life.line.fold.groups.get(request.group)
+    await leader.settled()
+    await leader.prove()
+    group = leader.sequencer.fold.groups.get(request.group)
     return requests.CommittedOffsets(
         offsets=[
             requests.CommittedOffset(
@@ -87,53 +87,53 @@ async def committed(
 
 
 async def append_control(
-    life: PchannelLeader, request: requests.AppendControl
+    leader: PchannelLeader, request: requests.AppendControl
 ) -> requests.ControlWritten:
     """Write a control record, once. Raises: Refused; InvalidRequest: nothing has happened."""
-    if life.refusal is not None:
-        raise Refused(life.refusal)
-    size, most = len(request.payload), life.settings.message_max_bytes
+    if leader.refusal is not None:
+        raise Refused(leader.refusal)
+    size, most = len(request.payload), leader.settings.message_max_bytes
     if size > most:  # the log would refuse it when the fold holds it already
         raise InvalidRequest(f"a payload of {size} bytes; allowed are {most}")
-    judged = _judged(life, request)
+    judged = _judged(leader, request)
     if isinstance(judged, Refuse):
-        await life.settled()
+        await leader.settled()
         if judged.needs_proof:  # what is not here may be at a newer owner
-            await life.prove()
+            await leader.prove()
         raise Refused(judged.refusal)
     if request.kind == "vc-keep":
-        life.reconfigured[request.vcid] = life.reconfigured.get(request.vcid, 0) + 1
+        leader.reconfigured[request.vcid] = leader.reconfigured.get(request.vcid, 0) + 1
     if isinstance(judged, Written):
         place = judged.place
-        await life.settled()
+        await leader.settled()
     else:
-        facts = await _written(life, judged, request.payload)
+        meta = await _written(leader, judged, request.payload)
         return requests.ControlWritten(
-            position=Position(facts.seq, 0, facts.tick, facts.column.low, life.term)
+            position=Position(meta.seq, 0, meta.tick, meta.column.low, leader.term)
         )
     return requests.ControlWritten(
-        position=Position(place.seq, 0, place.tick, place.low, life.term)
+        position=Position(place.seq, 0, place.tick, place.low, leader.term)
     )
 
 
-async def _written(life: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
+async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
     """Raises: Refused: MOVED or UNKNOWN: what ended the writer says where to go on, not what befell it.
 
     InvalidRequest: no record can say so.
     """
     try:
-        facts = life.line.write_control(write.body, vcid=write.vcid, payload=payload)
-        life.timers.decided()
-        await life.written(facts)
+        meta = leader.sequencer.write_control(write.body, vcid=write.vcid, payload=payload)
+        leader.timers.decided()
+        await leader.written(meta)
     except InvalidRequest:  # nothing has happened
         raise
     except WoodpeckerError as error:
         raise Refused(refusal_of(error)) from error
-    return facts
+    return meta
 
 
-def _judged(life: PchannelLeader, request: requests.AppendControl) -> Write | Written | Refuse:
-    fold = life.line.fold
+def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | Written | Refuse:
+    fold = leader.sequencer.fold
     match request.kind:
         case "vc-create":
             create = Create(
@@ -141,7 +141,7 @@ def _judged(life: PchannelLeader, request: requests.AppendControl) -> Write | Wr
                 retention_age_s=request.retention_age_s,
                 retention_bytes=request.retention_bytes,
             )
-            return judge_create(fold, request.vcid, create, settings=life.settings)
+            return judge_create(fold, request.vcid, create, settings=leader.settings)
         case "vc-delete":
             return judge_delete(fold, request.vcid)
         case "vc-trim":

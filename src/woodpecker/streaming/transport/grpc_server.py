@@ -71,7 +71,7 @@ class GrpcServer:
         self._has_served = False
         self._has_tls = access.has_tls
         self._refusals = Refusals(runtime, "this process")
-        self._guard = Authorizer(Keyring(access, runtime), runtime, Rules())
+        self._authorizer = Authorizer(Keyring(access, runtime), runtime, Rules())
         self._stop_watching: Callable[[], None] = lambda: None
         self._direct = DirectPort(runtime, access, settings)
         self._server = grpc.aio.server(options=settings.server_options())
@@ -95,8 +95,8 @@ class GrpcServer:
         if direct_port is not None:
             await self._direct.listen(self.address, direct_port)
         self._services = services
-        self._guard = services.guard or self._guard
-        self._stop_watching = self._guard.watch(self._look_again)
+        self._authorizer = services.authorizer or self._authorizer
+        self._stop_watching = self._authorizer.watch(self._look_again)
         names = (*(service.full_name for service in SERVICES), reflection.SERVICE_NAME)
         self._server.add_generic_rpc_handlers([_Methods(self, names)])
         await self._server.start()
@@ -124,7 +124,7 @@ class GrpcServer:
         names: Any = context.auth_context().get("x509_common_name", ())
         host = host_of(context.peer())
         try:
-            caller = self._guard.admit(
+            principal = self._authorizer.admit(
                 _text(shown[0]) if len(shown) == 1 else "",
                 path,
                 names=[_text(name) for name in names],
@@ -132,18 +132,18 @@ class GrpcServer:
             )
         except Refused as error:
             self._refusals.add(host, str(error))
-            self._guard.note("connect", caller=Principal(host=host), refused=str(error))
+            self._authorizer.note("connect", principal=Principal(host=host), refused=str(error))
             if error.refusal.kind is not ErrorCode.DENIED:
                 await _refuse(context, error)
             code = grpc.StatusCode.UNAUTHENTICATED
             await context.abort(code, str(error), ((SPEAKS, "1"),))
-        is_inner = caller.who.is_member and any(name == INNER for name, _ in headers)
-        PRINCIPAL.set(replace(caller, host=host, is_inner=is_inner))
+        is_inner = principal.who.is_member and any(name == INNER for name, _ in headers)
+        PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner))
 
     def _look_again(self) -> None:
         """Who is known no longer is cut off; with a newer secret or key he comes again."""
         for end in list(self._ends.values()):
-            if not self._guard.is_current(end.caller):
+            if not self._authorizer.is_current(end.principal):
                 end.cut()
 
     async def answer(
@@ -224,7 +224,7 @@ class _ServerEnd:
     """The server's end of a stream; it lives on when the call is cancelled under it."""
 
     def __init__(self, route: Route, method: StreamMethod, what: str, first_ms: int) -> None:
-        self.caller: Principal = PRINCIPAL.get()
+        self.principal: Principal = PRINCIPAL.get()
         self._method = method
         self._route = route
         self._what = what

@@ -52,18 +52,18 @@ class Services:
     assignment: AssignmentServer | None = None
     prove: Callable[[], Awaitable[Proven]] | None = None
     reach: Callable[[Reach], Awaitable[Reached]] | None = None
-    guard: Authorizer | None = None
+    authorizer: Authorizer | None = None
 
     def stream(self, kind: StreamKind) -> Serve:
         """What serves streams of this kind. Raises: Refused(INVALID): nobody here."""
         # Asked for every kind of stream: none is served to a caller whom the transport has not identified.
-        is_member = self.guard is None or PRINCIPAL.get().who.is_member
+        is_member = self.authorizer is None or PRINCIPAL.get().who.is_member
         if self.handler is not None and kind is StreamKind.PRODUCE:
             return self.handler.produce
         if self.handler is not None and kind is StreamKind.CONSUME:
             return self.handler.consume
         if self.manager is not None and kind is StreamKind.STATUS:
-            if self.guard is not None and not (self.guard.is_open or is_member):
+            if self.authorizer is not None and not (self.authorizer.is_open or is_member):
                 raise members_only()
             return self.manager.status
         if self.assignment is not None and kind is StreamKind.DISCOVER:
@@ -75,9 +75,9 @@ class Services:
 
         Raises: Refused: by its service; INVALID: it is not served here; UNKNOWN: its service failed.
         """
-        if self.guard is None:
+        if self.authorizer is None:
             return await self._answer(request)
-        reply: Reply = await ask_as(self.guard, PRINCIPAL.get(), request, self._answer)
+        reply: Reply = await ask_as(self.authorizer, PRINCIPAL.get(), request, self._answer)
         return reply
 
     async def _answer(self, request: Request[Reply]) -> Reply:

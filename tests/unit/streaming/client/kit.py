@@ -30,8 +30,8 @@ NODES = ("n1", "n2", "n3")
 SMALL = StreamSettings(chunk_bytes=300, chunk_from_bytes=1000, credit_bytes=2000)
 
 
-def refusal(kind: ErrorCode, **facts: Any) -> Refusal:
-    return Refusal(kind=kind, message=f"a test says {kind}", **facts)
+def refusal(kind: ErrorCode, **meta: Any) -> Refusal:
+    return Refusal(kind=kind, message=f"a test says {kind}", **meta)
 
 
 @dataclass

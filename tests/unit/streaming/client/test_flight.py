@@ -20,15 +20,15 @@ from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 
-def _draft(name: str = "x", **facts: object) -> Draft:
+def _draft(name: str = "x", **meta: object) -> Draft:
     draft = Draft(messages=[Message(name.encode())], size_bytes=100, deadline_ms=1e9)
-    for fact, value in facts.items():
+    for fact, value in meta.items():
         setattr(draft, fact, value)
     return draft
 
 
-def _refusal(kind: ErrorCode, **facts: int) -> Refusal:
-    return Refusal(kind=kind, message="a test says so", **facts)  # type: ignore[arg-type]
+def _refusal(kind: ErrorCode, **meta: int) -> Refusal:
+    return Refusal(kind=kind, message="a test says so", **meta)  # type: ignore[arg-type]
 
 
 VERDICTS = [
@@ -77,32 +77,32 @@ def test_open_drafts_take_what_belongs_to_them() -> None:
 
 
 def test_an_open_draft_waits_while_something_is_in_flight() -> None:
-    flight = InFlightWindow()
+    window = InFlightWindow()
     first, second, third = (_draft(is_open=is_open) for is_open in (False, True, False))
-    flight.put(first)
-    flight.put(second)
-    assert flight.next_draft(0) is first
-    flight.sent(first)
-    assert flight.next_draft(0) is None
-    flight.put(third)
-    assert flight.next_draft(0) is second  # nothing can join it any more
+    window.put(first)
+    window.put(second)
+    assert window.next_draft(0) is first
+    window.sent(first)
+    assert window.next_draft(0) is None
+    window.put(third)
+    assert window.next_draft(0) is second  # nothing can join it any more
 
 
 def test_a_gap_below_what_was_acknowledged_means_that_the_session_is_forgotten() -> None:
-    flight = InFlightWindow()
+    window = InFlightWindow()
     for _ in range(2):
-        flight.put(_draft())
-        draft = flight.next_draft(0)
+        window.put(_draft())
+        draft = window.next_draft(0)
         assert draft is not None
-        flight.sent(draft)
-    assert flight.on_ack(0) is not None
-    assert flight.on_ack(0) is None  # again
+        window.sent(draft)
+    assert window.on_ack(0) is not None
+    assert window.on_ack(0) is None  # again
     gap = _refusal(ErrorCode.GAP, expected=0)
-    draft, verdict = flight.on_refused(1, gap, 0, is_anonymous=True)
+    draft, verdict = window.on_refused(1, gap, 0, is_anonymous=True)
     assert verdict is Verdict.RENEW
-    assert flight.next_draft(0) is None
-    flight.begin(0)
-    assert flight.next_draft(0) is draft
+    assert window.next_draft(0) is None
+    window.begin(0)
+    assert window.next_draft(0) is draft
     assert draft is not None
     assert draft.sequence == 0
 
@@ -114,7 +114,7 @@ class _World:
     """
 
     def __init__(self, *, is_anonymous: bool) -> None:
-        self.flight = InFlightWindow()
+        self.window = InFlightWindow()
         self.is_anonymous = is_anonymous
         self.log: list[str] = []
         self.session = 0
@@ -137,7 +137,7 @@ class _World:
             case 0:
                 name = str(len(self.put))
                 self.put.append(name)
-                self.flight.put(_draft(name, deadline_ms=self.now_ms + 500))
+                self.window.put(_draft(name, deadline_ms=self.now_ms + 500))
             case 1 | 2:
                 self._send()
             case 3:
@@ -155,29 +155,29 @@ class _World:
             case 10:
                 self._ghost()
             case 11:
-                late, is_unknown = self.flight.late(self.now_ms)
+                late, is_unknown = self.window.late(self.now_ms)
                 self.never += [_name(draft) for draft in late]
                 if is_unknown:
                     self._end()
         self._look_for_a_hole()
 
     def _send(self) -> None:
-        if self.flight.is_forgotten and self.flight.is_quiet:
+        if self.window.is_forgotten and self.window.is_quiet:
             self.session += 1
             self.known[self.session] = []
-            self.flight.begin(0)
-        draft = self.flight.next_draft(self.now_ms)
+            self.window.begin(0)
+        draft = self.window.next_draft(self.now_ms)
         if draft is not None:
             assert not draft.is_out
             assert all(
                 d.is_out
-                for d in self.flight.flying
+                for d in self.window.flying
                 if draft.sequence < 0 or d.sequence < draft.sequence
             )
-            self.flight.sent(draft)
+            self.window.sent(draft)
             self.up.append((draft.sequence, self.session, _name(draft)))
-        assert len(self.flight.flying) <= IN_FLIGHT
-        sequences = [draft.sequence for draft in self.flight.flying]
+        assert len(self.window.flying) <= IN_FLIGHT
+        sequences = [draft.sequence for draft in self.window.flying]
         assert sequences == sorted(set(sequences))
 
     def _judge(self, against: ErrorCode | None) -> None:
@@ -213,11 +213,11 @@ class _World:
             return
         sequence, refusal = self.down.popleft()
         if refusal is None:
-            draft = self.flight.on_ack(sequence)
+            draft = self.window.on_ack(sequence)
             if draft is not None:
                 self.acked.append(_name(draft))
             return
-        draft, verdict = self.flight.on_refused(
+        draft, verdict = self.window.on_refused(
             sequence, refusal, self.now_ms, is_anonymous=self.is_anonymous
         )
         assert draft is not None
@@ -232,21 +232,21 @@ class _World:
         self.ghosts += self.up
         self.up.clear()
         self.down.clear()
-        assert self.flight.on_break() == []
+        assert self.window.on_break() == []
 
     def _look_for_a_hole(self) -> None:
-        if self.flight.is_stuck and not self.flight.leave_hole(may_renew=self.is_anonymous):
+        if self.window.is_stuck and not self.window.leave_hole(may_renew=self.is_anonymous):
             self._end()
 
     def _end(self) -> None:
         self.is_over = True
-        for draft in self.flight.end():
+        for draft in self.window.end():
             (self.unknown if draft.is_out or draft.was_cut else self.never).append(_name(draft))
 
     def settle(self) -> None:
         """Nothing breaks any more."""
         for _ in range(10_000):
-            if self.flight.is_empty:
+            if self.window.is_empty:
                 break
             self.now_ms += 100
             self._send()

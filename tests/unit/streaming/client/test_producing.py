@@ -658,11 +658,11 @@ async def test_no_session_is_taken_while_an_ephemeral_is_unanswered() -> None:
         session, before = producer.session, len(_attaches(service))
         ephemeral = session.draft([Message(b"x")], 1)
         ephemeral.ephemeral = True
-        session.flight.ephemerals.append(ephemeral)
+        session.window.ephemerals.append(ephemeral)
         assert session.on_forgotten("as a test wants it") is None
         await asyncio.sleep(1)
         assert len(_attaches(service)) == before
-        session.flight.ephemerals.clear()
+        session.window.ephemerals.clear()
         await producer.send(b"y")
         assert len(_attaches(service)) == before + 1
         await producer.close()

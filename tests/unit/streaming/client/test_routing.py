@@ -37,10 +37,10 @@ from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
-def _entry(term: int, node: str = "n1", **facts: Any) -> MapEntry:
+def _entry(term: int, node: str = "n1", **meta: Any) -> MapEntry:
     return MapEntry(
         pchannel=PCHANNEL, term=term, node=node, incarnation=f"{node} {term}", address=node,
-        **{"serving": True, **facts},
+        **{"serving": True, **meta},
     )  # fmt: skip
 
 

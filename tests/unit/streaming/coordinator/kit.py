@@ -98,10 +98,10 @@ class FakeNode:
             on_change=lambda _: None,
             on_lost=self.lost.append,
         )
-        ears = ReachabilityProbe(
+        probe = ReachabilityProbe(
             self.world.records, self.world.network.dialer(self.address), self.address
         )
-        services = Services(handler=self, manager=self, reach=ears.answer)
+        services = Services(handler=self, manager=self, reach=probe.answer)
         self.server = self.world.network.serve(self.address, services)
         await self.session.register(address=self.address, features_max=LEVEL)
 
@@ -294,13 +294,13 @@ class World:
             observer=self.gauges,
         )
         coordinator.start()
-        ears = ReachabilityProbe(
+        probe = ReachabilityProbe(
             self.records,
             self.network.dialer(address),
             address,
-            leads=lambda: coordinator.office is not None,
+            leads=lambda: coordinator.leadership is not None,
         )
-        services = Services(assignment=coordinator, reach=ears.answer)
+        services = Services(assignment=coordinator, reach=probe.answer)
         self.servers[name] = self.network.serve(address, services)
         self.coordinators[name] = coordinator
         return coordinator
@@ -365,7 +365,7 @@ class World:
 
     async def ask(self, request: Request[Reply]) -> Reply:
         """Of whoever leads."""
-        leader = next(c for c in self.coordinators.values() if c.office is not None)
+        leader = next(c for c in self.coordinators.values() if c.leadership is not None)
         return await leader.assign(request)
 
     async def stop(self) -> None:

@@ -136,7 +136,7 @@ async def test_a_new_coordinator_that_reads_the_nodes_late_moves_nothing() -> No
     world.faults.script("list", Fault.UNAVAILABLE, key="stream/node/", times=3)
     await world.kill_coordinator("c1")
     await world.coordinator("c2")
-    await world.until(lambda: world.coordinators["c2"].office is not None)
+    await world.until(lambda: world.coordinators["c2"].leadership is not None)
     await world.sleep(20)
     assert await world.pchannels() == before
     await world.stop()
@@ -377,13 +377,13 @@ async def test_a_write_that_lands_late_is_not_overlooked() -> None:
     world = await running("n1", "n2", pchannels=1)
     (owner,) = [name for name, node in world.nodes.items() if node.serving]
     (other,) = [name for name in world.nodes if name != owner]
-    office = world.coordinators["c1"].office
-    assert office is not None
+    leadership = world.coordinators["c1"].leadership
+    assert leadership is not None
     world.faults.max_delay_ms = 50
     world.faults.script("put", Fault.LATE, key="stream/p/")
     await world.ask(Move(pchannel="p0", node=other))
-    await world.until(lambda: "write p0" in office.assigner._jobs)
-    office.assigner._wishes.clear()  # what it was written for is over
+    await world.until(lambda: "write p0" in leadership.assigner._jobs)
+    leadership.assigner._wishes.clear()  # what it was written for is over
     await world.sleep(10)
     assert await world.all_assigned() and (await world.pchannels())["p0"].term == 2
     await world.stop()
@@ -417,8 +417,8 @@ async def test_while_a_write_is_in_doubt_nothing_else_is_decided_however_long() 
     world.faults.script("put", Fault.DROPPED, key="stream/p/", times=1_000_000)
     await world.ask(Move(pchannel="p0", node=other))
     await world.sleep(75)
-    office = world.coordinators["c1"].office
-    assert office is not None and "write p0" in office.assigner._jobs
+    leadership = world.coordinators["c1"].leadership
+    assert leadership is not None and "write p0" in leadership.assigner._jobs
     assert (await world.pchannels())["p0"].term == 1 and world.nodes[owner].serving
     world.faults.calm()
     await world.until(lambda: world.nodes[other].serving.get("p0") == 2)

@@ -271,10 +271,10 @@ async def test_thousands_of_channels_leave_nothing_in_memory() -> None:
                 for n in range(start, start + 500)
             ]
         )
-    office = world.coordinators["c1"].office
-    assert office is not None
-    assert dict(office.channels.counts) == dict.fromkeys(("p0", "p1", "p2", "p3"), 750)
-    assert not office.channels._unfinished and not len(office.channels._jobs)
+    leadership = world.coordinators["c1"].leadership
+    assert leadership is not None
+    assert dict(leadership.channels.counts) == dict.fromkeys(("p0", "p1", "p2", "p3"), 750)
+    assert not leadership.channels._unfinished and not len(leadership.channels._jobs)
     names = [f"c{n:05}" for n in range(0, 3000, 3)]
     assert len((await world.ask(Locate(names=names))).channels) == 1000
     await world.stop()

@@ -112,7 +112,7 @@ async def test_a_leader_that_cannot_beat_stops_deciding_before_another_begins() 
     assert (True, True) not in led and led[-1] == (False, True)
     world_faults.is_away = False
     await world.sleep(5)
-    assert first.office is None, "it has found out"
+    assert first.leadership is None, "it has found out"
     await world.until(world.all_assigned)
     await world.stop()
 
@@ -152,8 +152,8 @@ async def test_a_client_asks_for_the_whole_map_again() -> None:
     assert [frame.since for frame in follower.frames] == [None, None]
     await follower.stream.close()
     await world.sleep(1)
-    office = world.coordinators["c1"].office
-    assert follower.task.done() and office is not None and office.publisher.streams == 0
+    leadership = world.coordinators["c1"].leadership
+    assert follower.task.done() and leadership is not None and leadership.publisher.streams == 0
     await world.stop()
 
 

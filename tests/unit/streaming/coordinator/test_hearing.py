@@ -36,9 +36,9 @@ class Bucket(World):
 
     def is_known(self, node: str) -> bool:
         """Whether the leader hears it."""
-        leader = next(each for each in self.coordinators.values() if each.office is not None)
-        assert leader.office is not None
-        seen = leader.office.membership.fleet.nodes.get(node)
+        leader = next(each for each in self.coordinators.values() if each.leadership is not None)
+        assert leader.leadership is not None
+        seen = leader.leadership.membership.fleet.nodes.get(node)
         incarnation = self.nodes[node].session.incarnation
         now_ms = self.runtime.monotonic_ms()
         return seen is not None and seen.record.incarnation == incarnation and seen.is_heard(now_ms)

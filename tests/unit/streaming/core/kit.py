@@ -12,9 +12,9 @@ from woodpecker.streaming.core.admission import (
     Pressure,
     Refuse,
     Repeat,
-    data_facts,
-    facts_of,
+    data_meta,
     judge,
+    meta_of,
 )
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Create, TableLimits, Term
 from woodpecker.streaming.core.features import FIRST
@@ -44,11 +44,11 @@ class Pchannel:
     def tick(self) -> int:
         return max(self.fold.last_tick + 1, self.clock_us)
 
-    def put(self, facts: BatchMeta, payloads: list[bytes] | None = None) -> BatchMeta:
-        self.fold.apply(facts)
-        self.log.append(facts)
-        self.payloads.append([b""] * facts.count if payloads is None else payloads)
-        return facts
+    def put(self, meta: BatchMeta, payloads: list[bytes] | None = None) -> BatchMeta:
+        self.fold.apply(meta)
+        self.log.append(meta)
+        self.payloads.append([b""] * meta.count if payloads is None else payloads)
+        return meta
 
     def limit(self, last_tick: int) -> int:
         return next_limit(
@@ -60,7 +60,7 @@ class Pchannel:
     ) -> BatchMeta:
         tick = self.tick if tick is None else tick
         limit = tick + 1 if isinstance(body, Close) else self.limit(tick)
-        return self.put(facts_of(self.fold, body, tick=tick, limit=limit, vcid=vcid, term=term))
+        return self.put(meta_of(self.fold, body, tick=tick, limit=limit, vcid=vcid, term=term))
 
     def take_over(self) -> BatchMeta:
         tick = start_of_term(
@@ -82,10 +82,8 @@ class Pchannel:
         if not isinstance(verdict, Admit):
             return verdict
         tick = self.tick
-        facts = data_facts(
-            self.fold, verdict, tick=tick, limit=self.limit(tick + verdict.count - 1)
-        )
-        return self.put(facts, [b"%d" % (facts.seq + index) for index in range(facts.count)])
+        meta = data_meta(self.fold, verdict, tick=tick, limit=self.limit(tick + verdict.count - 1))
+        return self.put(meta, [b"%d" % (meta.seq + index) for index in range(meta.count)])
 
     def asked(self, producer: str = "p", *, vcid: int = 1, count: int = 1, **more: object) -> Asked:
         """The producer's next batch, as an anonymous one unless it has an epoch."""

@@ -145,29 +145,29 @@ def dumb_read(channel: Pchannel, vcid: int) -> list[Message]:
     """All that the channel ever delivers, told from the whole log at once; trims aside."""
     verdicts = _verdicts(channel)
     messages: list[Message] = []
-    for facts, payloads in zip(channel.log, channel.payloads, strict=True):
-        body = facts.column.body
-        if facts.column.vcid != vcid or isinstance(body, Delete):
+    for meta, payloads in zip(channel.log, channel.payloads, strict=True):
+        body = meta.column.body
+        if meta.column.vcid != vcid or isinstance(body, Delete):
             continue
         if isinstance(body, Broadcast) or (isinstance(body, Data) and body.txn < 0):
             messages += [
-                (Position(facts.seq + index), facts.tick + index, payload)
+                (Position(meta.seq + index), meta.tick + index, payload)
                 for index, payload in enumerate(payloads)
             ]
-        elif isinstance(body, Data) and verdicts.get(body.txn) == facts.seq:
-            messages += _whole(channel, facts, body)
+        elif isinstance(body, Data) and verdicts.get(body.txn) == meta.seq:
+            messages += _whole(channel, meta, body)
     return messages
 
 
 def _whole(channel: Pchannel, commit: BatchMeta, data: Data) -> list[Message]:
     payloads = [
         payload
-        for facts, own in zip(channel.log, channel.payloads, strict=True)
+        for meta, own in zip(channel.log, channel.payloads, strict=True)
         for payload in own
-        if isinstance(facts.column.body, Data)
-        and facts.column.body.txn == data.txn
-        and facts.seq <= commit.seq
-        and not facts.column.body.hollow
+        if isinstance(meta.column.body, Data)
+        and meta.column.body.txn == data.txn
+        and meta.seq <= commit.seq
+        and not meta.column.body.hollow
     ]
     if data.join and payloads:
         payloads = [b"".join(payloads)]
@@ -179,17 +179,17 @@ def _verdicts(channel: Pchannel) -> dict[int, int]:
     """By transaction: seq of the batch that decided it, if that is its commit; else -1."""
     verdicts: dict[int, int] = {}
     opened: dict[int, BatchMeta] = {}
-    for facts in channel.log:
-        column, body = facts.column, facts.column.body
+    for meta in channel.log:
+        column, body = meta.column, meta.column.body
         if isinstance(body, Data) and body.begin:
-            opened[body.txn] = facts
+            opened[body.txn] = meta
         for txn, begin in opened.items():
             if txn in verdicts:
                 continue
             own = begin.column.body
             assert isinstance(own, Data)
             if isinstance(body, Data) and body.txn == txn and (body.commit or body.abort):
-                verdicts[txn] = facts.seq if body.commit else -1
+                verdicts[txn] = meta.seq if body.commit else -1
             elif (
                 (isinstance(body, AbortTxn) and body.txn == txn)
                 or (isinstance(body, Grant) and body.producer == own.producer)

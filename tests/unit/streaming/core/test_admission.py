@@ -22,9 +22,9 @@ def channel() -> Pchannel:
 
 
 def sent(channel: Pchannel, **more: Any) -> BatchMeta:
-    facts = channel.send(channel.asked(**more))
-    assert isinstance(facts, BatchMeta), facts
-    return facts
+    meta = channel.send(channel.asked(**more))
+    assert isinstance(meta, BatchMeta), meta
+    return meta
 
 
 def refused(channel: Pchannel, asked: Asked, pressure: Pressure | None = None) -> ErrorCode:

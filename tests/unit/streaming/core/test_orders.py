@@ -111,9 +111,9 @@ def test_a_broadcast_is_written_once_for_each_channel() -> None:
 
 
 def begin(channel: Pchannel, number: int, **more: Any) -> BatchMeta:
-    facts = channel.send(channel.asked("n", number=number, begin=True, **more))
-    assert isinstance(facts, BatchMeta)
-    return facts
+    meta = channel.send(channel.asked("n", number=number, begin=True, **more))
+    assert isinstance(meta, BatchMeta)
+    return meta
 
 
 def test_what_became_of_transactions() -> None:

@@ -132,9 +132,9 @@ def test_readers_see_every_batch_once_in_order_or_are_told(story: list[tuple[str
             if slot is None:
                 assert reader[0] == next_seq
             else:
-                if slot.facts is not None:
-                    assert slot.facts.seq <= reader[0] < slot.facts.end
-                    reader[0] = slot.facts.end
+                if slot.meta is not None:
+                    assert slot.meta.seq <= reader[0] < slot.meta.end
+                    reader[0] = slot.meta.end
                 reader[1] = slot.number + 1
 
 

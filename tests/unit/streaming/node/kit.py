@@ -109,10 +109,10 @@ class Member:
     server: MemoryServer
 
     @property
-    def life(self) -> PchannelLeader:
-        life = self.node.owners[P].life
-        assert life is not None
-        return life
+    def leader(self) -> PchannelLeader:
+        leader = self.node.owners[P].leader
+        assert leader is not None
+        return leader
 
     @property
     def state(self) -> str:
@@ -208,7 +208,7 @@ class Cluster:
         await self.order(member)
         await until(lambda: member.state in ("serving", "failed", "closed"))
         assert member.state == "serving", member.node.owners[P].machine
-        return member.life
+        return member.leader
 
     async def release(self, member: Member, term: int | None = None) -> None:
         await member.endpoint.call(
@@ -251,7 +251,7 @@ async def a_cluster(seed: int = 0, **settings: Any) -> AsyncIterator[Cluster]:
     ]
     assert left == [], f"tasks left: {left}"
     for member in cluster.members.values():
-        assert member.node._tools.budget.size_bytes == 0
+        assert member.node._context.budget.size_bytes == 0
 
 
 @asynccontextmanager

@@ -51,7 +51,7 @@ async def test_no_gap_and_no_repeat_from_catch_up_to_the_tail_while_others_write
             assert await consuming.until(300) == wanted
             positions = [m.position for m in consuming.got[1]]
             assert positions == sorted(set(positions))
-            assert member.life.reading == 0
+            assert member.leader.reading == 0
             await consuming.close()
 
 
@@ -242,7 +242,7 @@ async def test_many_consumers_of_one_history_share_what_is_read() -> None:
         producing = await produce(cluster, member)
         for n in range(50):
             await producing.put(b"%d" % n + b"x" * 1000)
-        member.life.tail.evict(1 << 30)  # who begins at the start has to read the log
+        member.leader.tail.evict(1 << 30)  # who begins at the start has to read the log
         before = len(member.site.on_objects.requests)
         one = await consume(cluster, member)
         await one.until(50)
@@ -272,15 +272,17 @@ async def test_signals_of_time_come_when_idle_and_hold_what_they_say() -> None:
         await ticking.until(1)
         await asyncio.sleep(0.5)
         assert ticking.progress[-1].tick > ack.tick
-        before = member.life.line.fold.next_seq
+        before = member.leader.sequencer.fold.next_seq
         await asyncio.sleep(600)
-        written = member.life.line.fold.next_seq - before
+        written = member.leader.sequencer.fold.next_seq - before
         assert 5 <= written <= 14, "a limit each 5, 10, 20, 40, then 60 s"
         assert ticking.progress[-1].tick > ack.tick + 590_000_000
         await ticking.close()
-        before = member.life.line.fold.next_seq
+        before = member.leader.sequencer.fold.next_seq
         await asyncio.sleep(600)
-        assert member.life.line.fold.next_seq == before, "nobody wants ticks: nothing is written"
+        assert member.leader.sequencer.fold.next_seq == before, (
+            "nobody wants ticks: nothing is written"
+        )
 
 
 @on_virtual_time
@@ -296,7 +298,7 @@ async def test_progress_comes_each_second_and_when_asked() -> None:
         progress = consuming.progress[-1]
         assert progress.consumers == ()
         assert progress.position.term == 1
-        assert progress.position.seq == member.life.line.acked
+        assert progress.position.seq == member.leader.sequencer.acked
         await consuming.close()
 
 
@@ -311,7 +313,7 @@ async def test_progress_names_those_who_have_everything() -> None:
             await producing.put(b"x" * 50)
         await asyncio.sleep(2.5)
         last = [p for p in consuming.progress if 1 in p.consumers][-1]
-        assert last.position.seq == member.life.line.acked
+        assert last.position.seq == member.leader.sequencer.acked
         assert not any(
             2 in p.consumers and p.position.seq > last.position.seq for p in consuming.progress
         )
@@ -406,7 +408,7 @@ async def test_others_messages_move_the_place_and_reach_the_end() -> None:
         await cluster.create(member, 8)
         producing = await produce(cluster, member)
         consuming = await Consuming(cluster, member).open()
-        far = member.life.line.acked + 5
+        far = member.leader.sequencer.acked + 5
         await consuming.subscribe(1, stop=Stop(form=EndForm.POSITION, value=far))
         await consuming.subscribe(2)
         for n in range(10):
@@ -417,7 +419,7 @@ async def test_others_messages_move_the_place_and_reach_the_end() -> None:
         ended = await consuming.wait_for(
             lambda f: isinstance(f, frames.ConsumerEnded) and f.consumer == 2
         )
-        assert ended.position.seq == member.life.line.acked
+        assert ended.position.seq == member.leader.sequencer.acked
         await consuming.close()
 
 
@@ -469,16 +471,16 @@ async def test_progress_stays_below_a_transaction_while_it_is_read_again(
     async with one_node(assembly_bytes=1000, tail_bytes=5000) as (cluster, member):
         producing = await produce(cluster, member)
         live = await consume(cluster, member, ticks=True)
-        read = member.life.runs.at
+        read = member.leader.runs.at
 
         async def slow(*place: int) -> Any:
             await asyncio.sleep(3)
             return await read(*place)
 
-        monkeypatch.setattr(member.life.runs, "at", slow)
+        monkeypatch.setattr(member.leader.runs, "at", slow)
         for n in range(12):
             await producing.put(b"x" * 300, txn_number=0, begin=n == 0, commit=n == 11)
-        commit = member.life.line.acked - 1
+        commit = member.leader.sequencer.acked - 1
         await asyncio.sleep(
             2.5
         )  # the commit is acknowledged, and the consumer has nothing of it yet

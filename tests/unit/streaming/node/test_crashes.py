@@ -114,7 +114,7 @@ async def check(cluster: Cluster, told: Told) -> None:
     """The next owner has all that was told, and at most what was under way besides."""
     new = await cluster.node("next")
     await cluster.assign(new)
-    if not told.acked and 7 not in new.life.line.fold.vchannels:
+    if not told.acked and 7 not in new.leader.sequencer.fold.vchannels:
         return
     consuming = await consume(cluster, new)
     wanted = told.acked + told.committed

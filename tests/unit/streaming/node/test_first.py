@@ -24,8 +24,8 @@ async def test_what_is_acknowledged_is_consumed_at_the_tail_and_from_the_log() -
         assert await late.until(10) == wanted
         assert [m.position for m in late.got[1]] == [m.position for m in live.got[1]]
         await late.close()
-        life = await cluster.assign(await cluster.node("n2"))
-        assert life.term == 2
+        leader = await cluster.assign(await cluster.node("n2"))
+        assert leader.term == 2
         after = await consume(cluster, cluster.members["n2"])
         assert await after.until(10) == wanted
         await after.close()

@@ -203,24 +203,24 @@ async def test_the_next_owner_finds_offsets_and_times_by_the_index(
             await partition.produce(batch, Connection())
             if number % 20 == 0:
                 await cluster.runtime.sleep_ms(1_500)
-        names = [one.name for one in await member.life.log.objects.list(index.PREFIX)]
+        names = [one.name for one in await member.leader.log.objects.list(index.PREFIX)]
         assert len(names) == 2, "parts are replaced until they are large enough"
         other = await cluster.node("n2")
         await cluster.assign(other)
         after = await opened(cluster, other)
         for offset in range(200):
-            place, _ = await other.life.index.place_of_offset(VCID, offset)
+            place, _ = await other.leader.index.place_of_offset(VCID, offset)
             assert offset - 30 <= place <= offset + 3, "near it, and never beyond"
             found = await after.fetch(offset, 1, 1_000)
             assert [one.base_offset for one in found.batches] == [offset]
             timed = await after.find_time(1_000 + offset)
             assert timed is not None
             assert (timed.offset, timed.time_ms) == (offset, 1_000 + offset)
-        read_bytes, own_bytes = other.life.runs.used_bytes[VCID]
+        read_bytes, own_bytes = other.leader.runs.used_bytes[VCID]
         assert 0 < own_bytes <= read_bytes
         assert await after.delete_records(120) == 120
         assert await after.start_offset() == 120
-        await other.life.log.objects.delete(*names)
+        await other.leader.log.objects.delete(*names)
         third = await cluster.node("n3")
         await cluster.assign(third)
         last = await opened(cluster, third)

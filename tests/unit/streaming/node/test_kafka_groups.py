@@ -76,14 +76,14 @@ async def test_a_commit_that_changes_nothing_is_written_now_and_then(
 ):
     monkeypatch.setattr(rules, "SAID_AGAIN_US", 60_000_000)
     async with one_home() as (cluster, member, groups):
-        log, line = groups.log_of("g"), member.life.line
+        log, sequencer = groups.log_of("g"), member.leader.sequencer
         await log.commit("g", {1: Committed(offset=5)})
-        written = line.fold.groups["g"].tick
+        written = sequencer.fold.groups["g"].tick
         await log.commit("g", {1: Committed(offset=5)})
-        assert line.fold.groups["g"].tick == written
+        assert sequencer.fold.groups["g"].tick == written
         await cluster.runtime.sleep_ms(61_000)
         await log.commit("g", {1: Committed(offset=5)})
-        assert line.fold.groups["g"].tick > written
+        assert sequencer.fold.groups["g"].tick > written
 
 
 @on_virtual_time
@@ -122,7 +122,7 @@ async def test_homes_stay_when_logs_are_added():
         )
         late = await groups_of(cluster, member)
         for name in ("a", "b", "c", "d"):
-            assert late.log_of(name).life is member.life
+            assert late.log_of(name).leader is member.leader
         await late.close()
 
 

@@ -71,10 +71,10 @@ async def test_a_checkpoint_and_the_rest_are_as_good_as_everything() -> None:
         assert record.checkpoints[0].seq > record.checkpoints[1].seq
         objects = await cluster.log.objects.list("checkpoints/")
         assert sorted(o.name for o in objects) == sorted(r.object for r in record.checkpoints)
-        log, end = await cluster.reader(), member.life.line.acked
+        log, end = await cluster.reader(), member.leader.sequencer.acked
         whole = Fold()
         await fold_rest(log, whole, end, Progress())
-        assert whole == member.life.line.fold
+        assert whole == member.leader.sequencer.fold
         rest = await load_checkpoint(cluster.admin, log, cluster.runtime)
         assert rest.next_seq == record.checkpoints[0].seq
         await fold_rest(log, rest, end, Progress())
@@ -112,12 +112,13 @@ async def test_a_checkpoint_holds_nothing_that_is_not_acknowledged() -> None:
         await producing.send(b"b")
         await asyncio.sleep(8)
         assert all(
-            ref.seq <= member.life.line.acked for ref in (await checkpoints(cluster)).checkpoints
+            ref.seq <= member.leader.sequencer.acked
+            for ref in (await checkpoints(cluster)).checkpoints
         )
         member.site.disk.let_go()
         await producing.ack()
         await asyncio.sleep(3)
-        assert (await checkpoints(cluster)).checkpoints[0].seq == member.life.line.acked
+        assert (await checkpoints(cluster)).checkpoints[0].seq == member.leader.sequencer.acked
 
 
 @on_virtual_time
@@ -311,9 +312,9 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
         )
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         new = await cluster.node("n2")
-        life = await cluster.assign(new)
-        assert life.earliest == earliest
-        assert 8 in life.line.fold.vchannels
+        leader = await cluster.assign(new)
+        assert leader.earliest == earliest
+        assert 8 in leader.sequencer.fold.vchannels
 
 
 @on_virtual_time
@@ -391,7 +392,7 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
         woken.set()
         await until(lambda: new.state in ("serving", "failed"))
         assert new.state == "serving"
-        assert 8 in new.life.line.fold.vchannels
+        assert 8 in new.leader.sequencer.fold.vchannels
 
 
 @on_virtual_time
@@ -474,8 +475,8 @@ async def test_what_was_trimmed_from_under_a_transaction_is_not_passed_over_in_s
         await producing.put(b"b", txn_number=0)
         done = await producing.put(b"c", txn_number=0, commit=True)
         await producing.put(b"after")
-        await member.life.log.trim(kept.seq)
-        member.life.earliest = kept.seq
+        await member.leader.log.trim(kept.seq)
+        member.leader.earliest = kept.seq
         consuming = await Consuming(cluster, member).open()
         asked = Start(form=StartForm.POSITION, value=done.seq, low=done.low)
         refused = await consuming.subscribe(1, start=asked)
@@ -495,16 +496,16 @@ async def test_a_place_that_is_trimmed_while_it_is_looked_up_is_not_passed_over_
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         acks = [await producing.put(b"%d" % n) for n in range(4)]
-        life = member.life
-        look = life.runs.at
+        leader = member.leader
+        look = leader.runs.at
 
         async def slow(seq: int, visible: int) -> Any:
             run = await look(seq, visible)
-            await life.log.trim(acks[2].seq)
-            life.earliest = acks[2].seq
+            await leader.log.trim(acks[2].seq)
+            leader.earliest = acks[2].seq
             return run
 
-        monkeypatch.setattr(life.runs, "at", slow)
+        monkeypatch.setattr(leader.runs, "at", slow)
         consuming = await Consuming(cluster, member).open()
         refused = await consuming.subscribe(1, start=Start(form=StartForm.SEQ, value=acks[1].seq))
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
@@ -528,7 +529,7 @@ async def test_others_have_their_turn_while_a_large_checkpoint_is_made(
                 turns += 1
                 await asyncio.sleep(0)
 
-        fold = member.life.line.fold.copy()
+        fold = member.leader.sequencer.fold.copy()
         task = asyncio.ensure_future(others())
         await in_steps(cluster.runtime, encoding(fold))
         assert turns > 30
@@ -546,8 +547,8 @@ async def test_a_channel_that_began_above_the_trim_lost_nothing_to_it() -> None:
         kept = await producing.put(b"between")
         await cluster.create(member, 8)
         mine = await producing.put(b"mine", vcid=8)
-        await member.life.log.trim(kept.seq)
-        member.life.earliest = kept.seq
+        await member.leader.log.trim(kept.seq)
+        member.leader.earliest = kept.seq
         consuming = await Consuming(cluster, member).open()
         await consuming.subscribe(1, vcid=8, start=Start(form=StartForm.SEQ, value=mine.seq))
         assert await consuming.until(1) == [b"mine"]
@@ -576,9 +577,9 @@ async def test_retention_cuts_no_transaction_that_is_kept() -> None:
         for payload in (b"e", b"f"):  # checkpoints that know of no open transaction
             await asyncio.sleep(10)
             await producing.put(payload, vcid=8)
-        while member.life.earliest < begun.seq:
+        while member.leader.earliest < begun.seq:
             await asyncio.sleep(1)
-        assert member.life.earliest == begun.seq, "its commit is not old yet"
+        assert member.leader.earliest == begun.seq, "its commit is not old yet"
         consuming = await Consuming(cluster, member).open()
         await consuming.subscribe(1, vcid=8)
         assert await consuming.until(6) == [b"a", b"b", b"c", b"d", b"e", b"f"]

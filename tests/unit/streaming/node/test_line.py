@@ -41,17 +41,17 @@ class Story:
     def __init__(self) -> None:
         self.told: list[Any] = []
         self.writer = Writer()
-        self.line = Sequencer(
+        self.sequencer = Sequencer(
             self.writer,  # type: ignore[arg-type]
             VirtualRuntime(),
             Fold(),
             Ticks(last=START_US, limit=0, acked=START_US),
             step_us=5_000_000,
-            on_acked=lambda piece: self.told.append(("acked", piece.facts.seq)),
+            on_acked=lambda piece: self.told.append(("acked", piece.meta.seq)),
             on_settled=lambda: None,
             on_end=lambda error: self.told.append(type(error)),
         )
-        self.line.write_control(Term(incarnation="i"), term=1, answer=self.answer("term"))
+        self.sequencer.write_control(Term(incarnation="i"), term=1, answer=self.answer("term"))
 
     def answer(self, name: str) -> Any:
         def told(refusal: Refusal | None) -> None:
@@ -60,7 +60,7 @@ class Story:
         return told
 
     def write(self, name: str) -> None:
-        self.line.write_control(Limit(), answer=self.answer(name))
+        self.sequencer.write_control(Limit(), answer=self.answer(name))
 
     async def resolve(self, index: int, error: WoodpeckerError | None = None) -> None:
         if error is None:
@@ -75,7 +75,7 @@ class Story:
 async def test_answers_come_in_order_whatever_is_ready_first() -> None:
     story = Story()
     story.write("a")
-    story.line.after_all(story.answer("note"))
+    story.sequencer.after_all(story.answer("note"))
     story.write("b")
     await story.resolve(2)
     await story.resolve(1)
@@ -85,7 +85,7 @@ async def test_answers_come_in_order_whatever_is_ready_first() -> None:
         ("acked", 0), ("term", None), ("acked", 1), ("a", None), ("note", None), ("acked", 2),
         ("b", None),
     ]  # fmt: skip
-    story.line.after_all(story.answer("at once"))
+    story.sequencer.after_all(story.answer("at once"))
     assert story.told[-1] == ("at once", None)
 
 
@@ -94,8 +94,8 @@ async def test_the_first_failure_ends_it_and_each_is_answered_by_its_own_outcome
     story = Story()
     for name in "abc":
         story.write(name)
-    story.line.after_all(story.answer("repeat"), is_repeat=True)
-    story.line.after_all(story.answer("refused"))
+    story.sequencer.after_all(story.answer("repeat"), is_repeat=True)
+    story.sequencer.after_all(story.answer("refused"))
     await story.resolve(0)
     await story.resolve(1, OutcomeUnknown("?"))
     await story.resolve(2, Fenced("f", outcome="unknown"))
@@ -106,7 +106,7 @@ async def test_the_first_failure_ends_it_and_each_is_answered_by_its_own_outcome
     ]  # fmt: skip
     with pytest.raises(OutcomeUnknown):
         story.write("d")
-    story.line.after_all(story.answer("late"))
+    story.sequencer.after_all(story.answer("late"))
     assert story.told[-1] == ("late", ErrorCode.MOVED)
 
 
@@ -127,34 +127,34 @@ async def test_a_refusal_of_the_writer_after_the_fold_ends_the_life() -> None:
     story.writer.refuses = InvalidRequest("too large")
     with pytest.raises(InvalidRequest):
         story.write("a")
-    assert story.line.ended is not None
+    assert story.sequencer.ended is not None
 
 
 @on_virtual_time
 async def test_what_does_not_fit_beside_a_batch_is_refused_before_the_fold() -> None:
     story = Story()
-    before = story.line.fold.copy()
+    before = story.sequencer.fold.copy()
     with pytest.raises(InvalidRequest):
-        story.line.write_control(Create(name="x" * 70_000), vcid=1)
+        story.sequencer.write_control(Create(name="x" * 70_000), vcid=1)
     with pytest.raises(InvalidRequest):
-        story.line.write_control(Grant(producer="\ud800"))
-    assert story.line.fold == before
-    assert story.line.ended is None
+        story.sequencer.write_control(Grant(producer="\ud800"))
+    assert story.sequencer.fold == before
+    assert story.sequencer.ended is None
 
 
 @on_virtual_time
 async def test_signals_stay_below_what_is_in_flight() -> None:
     story = Story()
     await story.resolve(0)
-    line = story.line
-    shown = line.unpersisted_tick()
+    sequencer = story.sequencer
+    shown = sequencer.unpersisted_tick()
     assert shown is not None
-    assert line.signal == shown
+    assert sequencer.signal == shown
     story.write("a")
-    first = story.line.fold.last_tick
-    assert line.signal < first
-    late = line.unpersisted_tick()
-    line.after_all(story.answer("ephemeral"), tick=late)
-    assert line.signal < first
+    first = story.sequencer.fold.last_tick
+    assert sequencer.signal < first
+    late = sequencer.unpersisted_tick()
+    sequencer.after_all(story.answer("ephemeral"), tick=late)
+    assert sequencer.signal < first
     await story.resolve(1)
-    assert line.signal == late
+    assert sequencer.signal == late

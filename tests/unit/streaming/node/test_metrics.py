@@ -69,7 +69,7 @@ async def test_everything_is_counted_and_nothing_is_left() -> None:
                 requests.OpenCursor(pchannel="p0", vcid=VCID, cursor=name, nonce=name, start=start)
             )
         await asyncio.sleep(300)
-        behind = member.life.line.acked - live.got[1][0].position.seq
+        behind = member.leader.sequencer.acked - live.got[1][0].position.seq
         assert seen.gauges[Gauge.STREAM_CURSOR_LAG, "p0"] == behind > 30
         await cluster.release(member)
         await asyncio.sleep(1)

@@ -13,7 +13,7 @@ def test_every_credit_cuts_where_the_next_message_would_not_fit():
         properties=[(), ((b"name", b"value"),), ((b"a", b""), (b"b", b""))],
     )
     whole = cost_of(messages)
-    parcel = OutgoingBatch(
+    outgoing = OutgoingBatch(
         seqs=range(3),
         indexes=(),
         ticks=range(3),
@@ -23,8 +23,8 @@ def test_every_credit_cuts_where_the_next_message_would_not_fit():
         term=1,
     )
     for credit in range(-1, whole):
-        head, rest = parcel.split(credit)
+        head, rest = outgoing.split(credit)
         paid = 0 if head is None else cost_of(head.messages)
         assert paid <= max(credit, 0) < paid + cost_of(rest.first()[0].messages)
         assert rest.cost_bytes == cost_of(rest.messages) == whole - paid
-    assert parcel.split(whole) == (parcel, None)
+    assert outgoing.split(whole) == (outgoing, None)

@@ -56,7 +56,7 @@ async def test_a_repeat_is_answered_also_where_such_a_batch_is_not_taken_any_mor
         producing = await produce(cluster, member, "billing")
         first = await producing.send(b"a", b"b")
         one = await producing.ack()
-        member.life.settings = replace(member.life.settings, batch_max_messages=1)
+        member.leader.settings = replace(member.leader.settings, batch_max_messages=1)
         await producing.stream.send(first)
         assert await producing.ack() == one
         await producing.send(b"c", b"d")
@@ -236,7 +236,7 @@ async def test_a_full_queue_makes_the_stream_wait_and_loses_nothing() -> None:
             answer = await producing.answer()
             assert isinstance(answer, frames.Ack), answer
             assert answer.sequence == n
-            most = max(most, member.life.line.queued_bytes)
+            most = max(most, member.leader.sequencer.queued_bytes)
         await sending
         assert most < 6000
 
@@ -272,12 +272,12 @@ async def test_more_messages_than_microseconds_wait_for_the_clock(
     monkeypatch.setattr("woodpecker.streaming.core.ticks.MOST_LEAD_US", 1000)
     async with one_node() as (cluster, member):
         streams = [await produce(cluster, member) for _ in range(3)]
-        line, furthest = member.life.line, 0
+        sequencer, furthest = member.leader.sequencer, 0
         for _ in range(20):
             for producing in streams:
                 await producing.send(*[b""] * 500)
         for _ in range(20):
             for producing in streams:
                 ack = await producing.ack()
-                furthest = max(furthest, ack.tick + ack.count - 1 - line.clock_us)
+                furthest = max(furthest, ack.tick + ack.count - 1 - sequencer.clock_us)
         assert furthest <= 1000 + 500

@@ -29,7 +29,7 @@ async def test_a_forged_order_of_a_huge_term_keeps_no_node_from_real_ones() -> N
         await until(lambda: member.state == "closed")
         await member.endpoint.call(order(cluster.term))
         await until(lambda: member.state == "serving")
-        assert member.life.term == cluster.term
+        assert member.leader.term == cluster.term
 
 
 @on_virtual_time

@@ -138,7 +138,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     monkeypatch.setattr("woodpecker.streaming.node.write.produce_stream.CREDIT_BYTES", 10_000)
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
-        (production,) = member.life._streams.values()
+        (production,) = member.leader._streams.values()
         assert isinstance(production, Production)
 
         async def flood() -> None:
@@ -169,7 +169,7 @@ async def test_refusals_that_a_consumer_does_not_read_do_not_pile_up() -> None:
     async with one_node(stream_credit_bytes=10_000) as (cluster, member):
         consuming = await Consuming(cluster, member).open()
         consuming.task.cancel()
-        (consumption,) = member.life._streams.values()
+        (consumption,) = member.leader._streams.values()
         assert isinstance(consumption, Consumption)
 
         async def flood() -> None:
@@ -192,19 +192,19 @@ async def test_many_who_come_back_at_once_do_not_all_read_the_same_end_of_the_lo
         producing = await produce(cluster, member)
         firsts = [(await producing.put(b"x" * 1000)).seq for _ in range(60)]
         second = await cluster.node("n2")
-        life = await cluster.assign(second)
+        leader = await cluster.assign(second)
         second.site.on_objects.max_delay_ms = 50
         consuming = await Consuming(cluster, second).open()
         wishes = [Start(form=StartForm.SEQ, value=seq) for seq in firsts]
         fetched = 0
-        read = life.runs._read
+        read = leader.runs._read
 
         async def counted(seq: int, visible: int) -> Any:
             nonlocal fetched
             fetched += 1
             return await read(seq, visible)
 
-        life.runs._read = counted  # type: ignore[method-assign]
+        leader.runs._read = counted  # type: ignore[method-assign]
         await asyncio.gather(
             *(consuming.subscribe(n, start=start) for n, start in enumerate(wishes))
         )
@@ -221,7 +221,7 @@ async def test_earliest_is_found_while_the_log_is_being_trimmed() -> None:
         for n in range(4):
             await producing.put(b"%d" % n)
         kept = await producing.put(b"kept")
-        await member.life.log.trim(kept.seq)  # and the owner has not heard yet that it is done
+        await member.leader.log.trim(kept.seq)  # and the owner has not heard yet that it is done
         consuming = await consume(cluster, member)
         assert await consuming.until(1) == [b"kept"]
         await consuming.close()
@@ -230,7 +230,7 @@ async def test_earliest_is_found_while_the_log_is_being_trimmed() -> None:
 @on_virtual_time
 async def test_a_payload_that_the_log_does_not_take_ends_no_life() -> None:
     async with one_node() as (cluster, member):
-        life = member.life
+        leader = member.leader
         with pytest.raises(Refused) as caught:
             await member.endpoint.call(
                 requests.AppendControl(
@@ -243,8 +243,8 @@ async def test_a_payload_that_the_log_does_not_take_ends_no_life() -> None:
                 )
             )
         assert caught.value.refusal.kind is ErrorCode.INVALID
-        assert member.life is life
-        assert life.line.ended is None
+        assert member.leader is leader
+        assert leader.sequencer.ended is None
 
 
 @on_virtual_time
@@ -262,7 +262,7 @@ async def test_an_abort_that_finds_no_room_is_not_tried_all_the_time(
             raise NotWritten("no room")
 
         with monkeypatch.context() as patch:
-            patch.setattr(member.life.line, "write_control", full)
+            patch.setattr(member.leader.sequencer, "write_control", full)
             await asyncio.sleep(11)
         assert 10 <= tries <= 200
         await asyncio.sleep(1)
@@ -275,13 +275,13 @@ async def test_what_is_read_for_who_is_behind_counts_against_the_budget_of_the_n
     async with one_node(tail_bytes=20_000) as (cluster, member):
         producing = await produce(cluster, member)
         firsts = [(await producing.put(b"x" * 1000)).seq for _ in range(60)]
-        budget, life = member.node._tools.budget, member.life
-        assert life.runs.size_bytes == 0
+        budget, leader = member.node._context.budget, member.leader
+        assert leader.runs.size_bytes == 0
         consuming = await Consuming(cluster, member).open()
         for n, first in enumerate(firsts[:30]):
             await consuming.subscribe(n, start=Start(form=StartForm.SEQ, value=first))
             assert await consuming.until(60 - n, n) == [b"x" * 1000] * (60 - n)
-            assert budget.size_bytes == life.tail.size_bytes + life.runs.size_bytes
+            assert budget.size_bytes == leader.tail.size_bytes + leader.runs.size_bytes
             assert budget.size_bytes <= 20_000
         await consuming.close()
 
@@ -294,11 +294,11 @@ async def test_runs_are_shared_as_long_as_the_budget_lasts(monkeypatch: pytest.M
         producing = await produce(cluster, member)
         for _ in range(60):
             await producing.put(b"x" * 1000)
-        life = member.life
+        leader = member.leader
         consuming = await consume(cluster, member)
         await consuming.until(60)
-        assert 0 < life.runs.size_bytes <= 12_000
-        assert life.runs.size_bytes == sum(run.size_bytes for run in life.runs._kept.values())
+        assert 0 < leader.runs.size_bytes <= 12_000
+        assert leader.runs.size_bytes == sum(run.size_bytes for run in leader.runs._kept.values())
         await consuming.close()
 
 
@@ -316,7 +316,7 @@ async def test_consumers_are_counted_and_limited() -> None:
             assert isinstance(await two.subscribe(number), frames.Started)
         assert is_class(await two.subscribe(2), ErrorCode.LATER), "others may leave"
         await one.stream.send(frames.Unsubscribe(consumer=0))
-        await until(lambda: member.life.consumers == 4)
+        await until(lambda: member.leader.consumers == 4)
         assert isinstance(await two.subscribe(3), frames.Started)
         member.site.on_metadata.max_delay_ms = 200
         waiting = asyncio.ensure_future(one.subscribe(7, start=Start(form=StartForm.LATEST)))
@@ -324,7 +324,7 @@ async def test_consumers_are_counted_and_limited() -> None:
         waiting.cancel()
         await one.close()
         await two.close()
-        await until(lambda: member.life.consumers == 0)
+        await until(lambda: member.leader.consumers == 0)
 
 
 @on_virtual_time
@@ -339,7 +339,7 @@ async def test_a_disk_without_room_is_told_until_there_is_some(
             raise NotWritten("no room for 5 bytes in /data/x: No space left on device")
 
         with monkeypatch.context() as patch:
-            patch.setattr(member.life.writer, "reserve", full)
+            patch.setattr(member.leader.writer, "reserve", full)
             await producing.send(b"a")
             assert is_class(await producing.answer(), ErrorCode.LATER)
             assert (owner.status.state, owner.status.reason) == (
@@ -374,19 +374,19 @@ async def test_latest_is_found_though_all_is_trimmed_while_it_is_proven() -> Non
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         await producing.put(b"old")
-        life = member.life
-        prove = life.prove
+        leader = member.leader
+        prove = leader.prove
 
         async def slow() -> None:
-            life.prove = prove  # type: ignore[method-assign]
+            leader.prove = prove  # type: ignore[method-assign]
             await prove()
             for n in range(3):
                 await producing.put(b"%d" % n)
             kept = await producing.put(b"kept")
-            await life.log.trim(kept.seq)
-            life.tail.evict(1 << 30)  # so the log has to be asked
+            await leader.log.trim(kept.seq)
+            leader.tail.evict(1 << 30)  # so the log has to be asked
 
-        life.prove = slow  # type: ignore[method-assign]
+        leader.prove = slow  # type: ignore[method-assign]
         consuming = await consume(cluster, member, start=Start(form=StartForm.LATEST))
         await producing.put(b"new")
         await until(lambda: consuming.payloads()[-1:] == [b"new"])

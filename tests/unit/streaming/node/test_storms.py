@@ -65,15 +65,15 @@ async def wander(storm: Storm, rng: random.Random, faults: float) -> None:
 
 async def check_tables(cluster: Cluster, member: Member) -> None:
     """Checkpoint and rest, all from the start, and what the owner holds are the same."""
-    log, end = await cluster.reader(), member.life.line.acked
+    log, end = await cluster.reader(), member.leader.sequencer.acked
     whole = Fold()
     await fold_rest(log, whole, end, Progress())
     rest = await load_checkpoint(cluster.admin, log, cluster.runtime)
     await fold_rest(log, rest, end, Progress())
     assert rest == whole
     assert whole.ignored == 0
-    if member.life.line.fold.next_seq == end:
-        assert member.life.line.fold == whole
+    if member.leader.sequencer.fold.next_seq == end:
+        assert member.leader.sequencer.fold == whole
 
 
 @pytest.mark.parametrize("seed", seeds(12))

@@ -32,9 +32,9 @@ async def stored(cluster) -> list[bytes]:
     term = 0
     async for batch in log.read_batches(0):
         for piece in pieces_of(batch, "log"):
-            assert piece.facts.column.term >= term
-            term = piece.facts.column.term
-            if piece.facts.messages:
+            assert piece.meta.column.term >= term
+            term = piece.meta.column.term
+            if piece.meta.messages:
                 found.extend(piece.messages.payloads)
     return found
 
@@ -115,8 +115,8 @@ async def test_a_release_answers_all_writes_a_close_record_and_a_checkpoint() ->
         assert await stored(cluster) == acked
         await consuming.close()
         new = await cluster.node("n2")
-        life = await cluster.assign(new)
-        assert life.line.fold.term == 2
+        leader = await cluster.assign(new)
+        assert leader.sequencer.fold.term == 2
         late = await consume(cluster, new)
         assert await late.until(len(acked)) == acked
         await late.close()
@@ -153,7 +153,7 @@ async def test_after_a_store_outage_the_same_owner_serves_on() -> None:
         assert is_class(answer, ErrorCode.UNKNOWN) or is_class(answer, ErrorCode.MOVED), answer
         member.site.on_objects.is_away = False
         await until(lambda: member.state == "serving", within_s=120)
-        assert member.life.term == 1
+        assert member.leader.term == 1
         again = await produce(cluster, member, "billing", epoch=producing.attached.epoch)
         await again.stream.send(batch)
         await again.ack()
@@ -264,8 +264,8 @@ async def test_stop_gives_everything_up_in_good_order() -> None:
         await member.node.stop()
         assert isinstance(await producing.answer(), frames.Moved)
         new = await cluster.node("n2")
-        life = await cluster.assign(new)
-        assert life.line.fold.vchannels
+        leader = await cluster.assign(new)
+        assert leader.sequencer.fold.vchannels
         record = (await cluster.admin.load(NODES.key("n1"))).record
         assert record is not None
         assert not record.is_up
@@ -315,7 +315,7 @@ async def test_a_replaced_owner_knows_neither_sessions_nor_tails() -> None:
             elif case == "latest":
                 answer = await consuming.subscribe(2, start=LATEST)
             else:
-                later = Start(form=StartForm.TIME, value=new.life.line.clock_us)
+                later = Start(form=StartForm.TIME, value=new.leader.sequencer.clock_us)
                 answer = await consuming.subscribe(2, start=later)
             assert is_class(answer, ErrorCode.MOVED), (case, answer)
             await consuming.close()
@@ -428,5 +428,5 @@ async def test_a_clock_that_jumps_while_the_log_is_opened_begins_no_term() -> No
         wild.site.on_objects.max_delay_ms = wild.site.on_metadata.max_delay_ms = 0
         watching.cancel()
         right = await cluster.node("n3")
-        life = await cluster.assign(right)
-        assert life.line.ticks.last < right.site.runtime.now_us() + 60_000_000
+        leader = await cluster.assign(right)
+        assert leader.sequencer.ticks.last < right.site.runtime.now_us() + 60_000_000

@@ -158,7 +158,9 @@ async def test_a_newer_epoch_aborts_what_was_open() -> None:
         assert (await describe(member, old, 0)).state == "aborted"
         late = await consume(cluster, member)
         assert await late.until(1) == [b"2"]
-        consumers = [c for there in member.life.audience._by_vcid.values() for c in there.values()]
+        consumers = [
+            c for there in member.leader.listeners._by_vcid.values() for c in there.values()
+        ]
         assert [c._assembly.held_bytes for c in consumers] == [0, 0], "nobody waits for its commit"
         await live.close()
         await late.close()
@@ -178,8 +180,8 @@ async def test_limits_of_transactions() -> None:
         producing.sequence -= 1
         await producing.put(b"2", b"3", txn_number=0, commit=True)
         await producing.put(txn_number=1, abort=True)
-        assert member.life.line.fold.open == {}
-        assert member.life.timers._expiry.next_due_us() is None
+        assert member.leader.sequencer.fold.open == {}
+        assert member.leader.timers._expiry.next_due_us() is None
 
 
 @on_virtual_time
@@ -190,7 +192,7 @@ async def test_who_begins_at_the_tail_while_a_commit_is_in_flight_gets_it_whole(
         member.site.disk.is_held = True
         await producing.send(b"t2", txn_number=0, commit=True)
         await asyncio.sleep(0.05)
-        assert member.life.line.fold.open == {}
+        assert member.leader.sequencer.fold.open == {}
         live = await consume(cluster, member, start=Start(form=StartForm.LATEST))
         await live.stream.send(frames.AskProgress())
         await asyncio.sleep(0.05)

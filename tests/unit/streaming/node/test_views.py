@@ -22,7 +22,7 @@ from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
-from woodpecker.streaming.node.read.outgoing_batches import parcel_of
+from woodpecker.streaming.node.read.outgoing_batches import outgoing_of
 from woodpecker.testing.virtual import on_virtual_time
 
 CHANNELS = (7, 8, 9)
@@ -37,15 +37,15 @@ async def reference(cluster: Cluster, vcid: int, where: Where = ANYTHING) -> lis
     found: list[Seen] = []
     async for batch in (await cluster.reader()).read_batches(0):
         for piece in pieces_of(batch, "log"):
-            delivery = assembly.feed(piece.facts, piece)
-            parcel = None if delivery is None else parcel_of(delivery, where, NO_STOP)
-            if parcel is not None:
-                messages = parcel.messages
+            delivery = assembly.feed(piece.meta, piece)
+            outgoing = None if delivery is None else outgoing_of(delivery, where, NO_STOP)
+            if outgoing is not None:
+                messages = outgoing.messages
                 for i, payload in enumerate(messages.payloads):
                     found.append(
                         (
-                            parcel.seqs[i], parcel.indexes[i] if parcel.indexes else 0,
-                            parcel.ticks[i], payload,
+                            outgoing.seqs[i], outgoing.indexes[i] if outgoing.indexes else 0,
+                            outgoing.ticks[i], payload,
                             messages.keys[i] if messages.keys else b"",
                             messages.types[i] if messages.types else "",
                         )

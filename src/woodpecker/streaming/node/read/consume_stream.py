@@ -50,31 +50,31 @@ class Consumption:
     """One Consume stream on the life that serves it."""
 
     def __init__(
-        self, life: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
+        self, leader: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
     ) -> None:
-        self._life = life
+        self._leader = leader
         self._stream = stream
-        self._visitor = ChannelAuthorizer(life.tools.guard)
+        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
         self._outbox: Outbox[frames.ConsumeDown] = Outbox(stream)
         self._places: dict[int, _Place] = {}
         self._credit_bytes = 0  # of all of them
-        self._told_ms = life.runtime.monotonic_ms()
+        self._told_ms = leader.runtime.monotonic_ms()
         self._telling: asyncio.Task[None] | None = None
         self._is_quick = False  # somebody asked for signals of time, or ends by them
 
     async def run(self) -> None:
         """Serve until the stream ends."""
-        self._outbox.put(frames.ConsumeReady(term=self._life.term))
-        number = self._life.join(self)
-        spawn = self._life.runtime.spawn
+        self._outbox.put(frames.ConsumeReady(term=self._leader.term))
+        number = self._leader.join(self)
+        spawn = self._leader.runtime.spawn
         receiving = spawn(self._receive(), "receive a Consume stream")
         self._tell_from_now_on()
-        stop_watching = self._life.tools.guard.watch(self._look_again)
+        stop_watching = self._leader.context.authorizer.watch(self._look_again)
         try:
             await self._outbox.run()
         finally:
             stop_watching()
-            self._life.part(number)
+            self._leader.part(number)
             tasks = [receiving, *([self._telling] if self._telling else [])]
             for task in tasks:
                 task.cancel()
@@ -98,18 +98,20 @@ class Consumption:
         except Refused:  # the client has gone
             self._outbox.end()
         except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a Consume stream of %s failed", self._life.name)
+            _log.exception("a Consume stream of %s failed", self._leader.name)
             self._stream.cut()
             self._outbox.end()
 
     async def _receive_all(self) -> None:
-        most_bytes = self._life.settings.stream_credit_bytes
+        most_bytes = self._leader.settings.stream_credit_bytes
         while (frame := await self._stream.receive()) is not None:
             match frame:
                 case frames.Subscribe():
                     await self._outbox.wait_below(most_bytes)  # the client has to read, too
-                    life = self._life
-                    await self._visitor.look_up(life.tools.records, life.line.fold, frame.vcid)
+                    leader = self._leader
+                    await self._channel_authorizer.look_up(
+                        leader.context.records, leader.sequencer.fold, frame.vcid
+                    )
                     self._subscribe(frame)
                 case frames.Credit():
                     self._credit(frame)
@@ -136,15 +138,15 @@ class Consumption:
             self._outbox.put(frames.ConsumerRefused(consumer=wish.consumer, refusal=refusal))
             return
         # of what the client would take, no more than is left for all: the node may always send less
-        left = self._life.settings.stream_credit_bytes - self._credit_bytes
+        left = self._leader.settings.stream_credit_bytes - self._credit_bytes
         granted = min(wish.credit_bytes, max(left, LEAST_CREDIT_BYTES))
         wish = replace(wish, credit_bytes=granted)
-        counted = self._life.tools.quotas.joined(self._life.line.fold, wish.vcid)
+        counted = self._leader.context.quotas.joined(self._leader.sequencer.fold, wish.vcid)
         place = self._places[wish.consumer] = _Place(wish=wish, counted=counted)
         self._credit_bytes += wish.credit_bytes
-        self._life.consumers += 1
-        name = f"begin a consumer of {self._life.name}"
-        place.task = self._life.runtime.spawn(self._begin(place), name)
+        self._leader.consumers += 1
+        name = f"begin a consumer of {self._leader.name}"
+        place.task = self._leader.runtime.spawn(self._begin(place), name)
 
     def _look_again(self) -> None:
         """Rights have changed: who may read no longer is told so."""
@@ -159,13 +161,13 @@ class Consumption:
                 self._refuse(place, refusal)
 
     def _may_read(self, vcid: int) -> Refusal | None:
-        return self._visitor.problem(Right.READ, self._life.line.fold, vcid)
+        return self._channel_authorizer.problem(Right.READ, self._leader.sequencer.fold, vcid)
 
     def _problem_of(self, wish: frames.Subscribe) -> Refusal | None:
-        fold = self._life.line.fold
+        fold = self._leader.sequencer.fold
         if refusal := self._may_read(wish.vcid):
             return refusal
-        if refusal := self._life.tools.quotas.consumer_problem(fold, wish.vcid):
+        if refusal := self._leader.context.quotas.consumer_problem(fold, wish.vcid):
             return refusal
         if wish.consumer in self._places:
             text = f"consumer {wish.consumer} is there already: take another number"
@@ -175,7 +177,7 @@ class Consumption:
                 f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes lets nothing pass"
             )
             return Refusal(kind=ErrorCode.INVALID, message=text)
-        settings, here = self._life.settings, self._life.consumers
+        settings, here = self._leader.settings, self._leader.consumers
         if len(self._places) >= settings.consumers_per_stream:
             text = (
                 f"{len(self._places)} consumers are on this stream, no more are taken: end some, or open "
@@ -183,17 +185,17 @@ class Consumption:
             )
             return Refusal(kind=ErrorCode.INVALID, message=text)
         if here >= settings.consumers_per_pchannel:
-            text = f"{self._life.name} has {here} consumers, no more are taken now; come again"
+            text = f"{self._leader.name} has {here} consumers, no more are taken now; come again"
             return Refusal(kind=ErrorCode.LATER, message=text, after_ms=FULL_MS)
         return None
 
     async def _begin(self, place: _Place) -> None:
-        wish, life = place.wish, self._life
+        wish, leader = place.wish, self._leader
         try:
-            channel = await channel_of(life, wish.vcid)
-            begin = await begin_of(life, channel, wish.start)
+            channel = await channel_of(leader, wish.vcid)
+            begin = await begin_of(leader, channel, wish.start)
             if wish.stop.form is EndForm.TAIL:
-                await life.prove()  # a replaced owner's tail would end it too early
+                await leader.prove()  # a replaced owner's tail would end it too early
         except Refused as error:
             self._refuse(place, error.refusal)
             return
@@ -201,19 +203,19 @@ class Consumption:
             self._refuse(place, refusal_from(error))
             return
         except Exception as error:  # noqa: BLE001  the client is told, the log says why
-            _log.exception("a consumer of %s could not begin", life.name)
+            _log.exception("a consumer of %s could not begin", leader.name)
             text = f"it could not begin, for an internal error: {error!r}"
             self._refuse(place, Refusal(kind=ErrorCode.UNKNOWN, message=text))
             return
         if self._places.get(wish.consumer) is not place:
             return
         place.task = None
-        consumer = place.consumer = Consumer(life, self._outbox, wish, begin, self._ended)
+        consumer = place.consumer = Consumer(leader, self._outbox, wish, begin, self._ended)
         started = frames.Started(
-            consumer=wish.consumer, position=begin.position, tail=life.position
+            consumer=wish.consumer, position=begin.position, tail=leader.position
         )
         self._outbox.put(started)
-        place.seat = life.audience.join(consumer)
+        place.seat = leader.listeners.join(consumer)
         if place.credit:
             consumer.add_credit(place.credit)
         consumer.start()
@@ -239,13 +241,13 @@ class Consumption:
 
     def _ended(self, consumer: Consumer) -> None:
         place = self._forget(consumer.number)
-        self._life.audience.leave(consumer, place.seat)
+        self._leader.listeners.leave(consumer, place.seat)
 
     def _forget(self, number: int) -> _Place:
         place = self._places.pop(number)
         self._credit_bytes -= place.wish.credit_bytes
-        self._life.consumers -= 1
-        self._life.tools.quotas.left(place.counted)
+        self._leader.consumers -= 1
+        self._leader.context.quotas.left(place.counted)
         return place
 
     async def _end_all(self) -> None:
@@ -265,12 +267,12 @@ class Consumption:
         if self._telling is not None:
             self._telling.cancel()
         name = "progress of a Consume stream"
-        self._telling = self._life.runtime.spawn(self._tell_progress(), name)
+        self._telling = self._leader.runtime.spawn(self._tell_progress(), name)
 
     async def _tell_progress(self) -> None:
-        runtime = self._life.runtime
+        runtime = self._leader.runtime
         while True:
-            idle_ms = self._life.settings.idle_signal_ms
+            idle_ms = self._leader.settings.idle_signal_ms
             await runtime.sleep_ms(idle_ms if self._is_quick else PROGRESS_MS)
             consumers = [p.consumer for p in self._places.values() if p.consumer is not None]
             if any(consumer.has_stop for consumer in consumers):
@@ -281,7 +283,7 @@ class Consumption:
                 self._tell()
 
     def _check_stops(self, consumers: list[Consumer]) -> None:
-        signal = self._life.signal()
+        signal = self._leader.signal()
         for consumer in consumers:
             if consumer.has_stop:
                 consumer.check_stop(signal)
@@ -296,9 +298,9 @@ class Consumption:
 
     def _tell(self) -> None:
         """Progress for all who have been sent everything, and for others who got no data since the last time."""
-        self._told_ms = self._life.runtime.monotonic_ms()
+        self._told_ms = self._leader.runtime.monotonic_ms()
         begun = [p for p in self._places.values() if p.consumer is not None]
-        current, tick, position = [], self._life.signal(), self._life.position
+        current, tick, position = [], self._leader.signal(), self._leader.position
         for place in begun:
             consumer = place.consumer
             assert consumer is not None
@@ -325,7 +327,7 @@ class Consumption:
             frames.Progress(
                 position=position,
                 tick=tick,
-                proof_age_ms=self._life.proof_age_ms,
+                proof_age_ms=self._leader.proof_age_ms,
                 consumers=consumers,
             )
         )

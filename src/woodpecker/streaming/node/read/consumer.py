@@ -26,7 +26,7 @@ from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
-from woodpecker.streaming.node.read.outgoing_batches import OutgoingBatch, cost_of, parcel_of
+from woodpecker.streaming.node.read.outgoing_batches import OutgoingBatch, cost_of, outgoing_of
 from woodpecker.streaming.node.read.starts import Begin
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
@@ -92,9 +92,9 @@ class Consumer:
         if self._held is None and self._has_credit:
             self._take_slot(slot)
             if not self.is_ended and self._held is not None:
-                self._fall_behind(slot.number + 1, self._serving.line.acked)
+                self._fall_behind(slot.number + 1, self._serving.sequencer.acked)
         else:
-            seq = slot.facts.seq if slot.facts is not None else self._serving.line.acked
+            seq = slot.meta.seq if slot.meta is not None else self._serving.sequencer.acked
             self._fall_behind(slot.number, seq)
 
     def add_credit(self, size_bytes: int) -> None:
@@ -192,7 +192,7 @@ class Consumer:
                 return
             if slot is None:
                 self._is_at_tail = True
-                self.check_stop(self._serving.line.signal)
+                self.check_stop(self._serving.sequencer.signal)
                 return
             if self._concerns(slot):
                 if not self._has_credit:
@@ -200,9 +200,9 @@ class Consumer:
                 self._take_slot(slot)
                 if self.is_ended or self._task is not None:
                     return
-            if slot.facts is not None:
-                self._assembly.pass_over(slot.facts.end)
-                self._last_tick = slot.facts.last_tick
+            if slot.meta is not None:
+                self._assembly.pass_over(slot.meta.end)
+                self._last_tick = slot.meta.last_tick
             self._slot = slot.number + 1
             if self._held is not None:
                 return
@@ -213,7 +213,7 @@ class Consumer:
     def _concerns(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
         if slot.vcid == self.vcid:
             return True
-        return slot.facts is not None and isinstance(slot.facts.column.body, Grant)
+        return slot.meta is not None and isinstance(slot.meta.column.body, Grant)
 
     def _take_slot(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         content = slot.content
@@ -240,9 +240,9 @@ class Consumer:
         self._after_taking()
 
     def _feed(self, piece: LogBatch) -> Delivery[LogBatch] | None:
-        self._assembly.pass_over(piece.facts.seq)
-        delivery = self._assembly.feed(piece.facts, piece)
-        self._last_tick = piece.facts.last_tick
+        self._assembly.pass_over(piece.meta.seq)
+        delivery = self._assembly.feed(piece.meta, piece)
+        self._last_tick = piece.meta.last_tick
         return delivery
 
     def _after_taking(self) -> None:
@@ -264,7 +264,7 @@ class Consumer:
         return False
 
     def _deliver(self, delivery: Delivery[LogBatch]) -> None:
-        self._held = parcel_of(delivery, self._where, self._stop, unpacks=self._unpacks)
+        self._held = outgoing_of(delivery, self._where, self._stop, unpacks=self._unpacks)
         self._send_held()
 
     def _take_ephemeral(self, ephemeral: Ephemeral) -> None:
@@ -280,7 +280,7 @@ class Consumer:
         ):
             return
         count = len(messages)
-        parcel = OutgoingBatch(
+        outgoing = OutgoingBatch(
             seqs=[ephemeral.seq] * count,
             indexes=(),
             ticks=[ephemeral.tick] * count,
@@ -290,8 +290,8 @@ class Consumer:
             term=self._serving.term,
             ephemeral=True,
         )
-        if parcel.cost_bytes <= self._credit:  # else it is dropped: nobody waits with it
-            self._put(parcel)
+        if outgoing.cost_bytes <= self._credit:  # else it is dropped: nobody waits with it
+            self._put(outgoing)
 
     def _send_held(self) -> bool:
         """Send what is held as far as credit goes; whether nothing is left of it."""
@@ -309,11 +309,11 @@ class Consumer:
             return not self.is_ended
         return False
 
-    def _put(self, parcel: OutgoingBatch) -> None:
-        self._credit -= parcel.cost_bytes
-        self.sent += parcel.count
-        self._serving.counts.delivered(parcel.count)
-        self._outbox.put(parcel.frame(self.number), parcel.cost_bytes)
+    def _put(self, outgoing: OutgoingBatch) -> None:
+        self._credit -= outgoing.cost_bytes
+        self.sent += outgoing.count
+        self._serving.counts.delivered(outgoing.count)
+        self._outbox.put(outgoing.frame(self.number), outgoing.cost_bytes)
 
     # --- reading the log ---
 
@@ -336,7 +336,7 @@ class Consumer:
                     break
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
                 await self._outbox.wait_below(OUTBOX_BYTES)
-                run = await self._serving.runs.at(next_seq, self._serving.line.acked)
+                run = await self._serving.runs.at(next_seq, self._serving.sequencer.acked)
                 for piece in run.since(next_seq):
                     if not await self._take_read(piece):
                         return
@@ -356,8 +356,8 @@ class Consumer:
 
     async def _take_read(self, piece: LogBatch) -> bool:
         """Take in a batch that was read; whether to go on."""
-        facts = piece.facts
-        if facts.column.vcid != self.vcid and not isinstance(facts.column.body, Grant):
+        meta = piece.meta
+        if meta.column.vcid != self.vcid and not isinstance(meta.column.body, Grant):
             return True
         while not self._has_credit and not self.is_ended:
             await self._wait()
@@ -387,8 +387,10 @@ class Consumer:
         for part in delivery.pieces:
             content = part.content
             if content is None:
-                seq = part.facts.seq
-                content = (await self._serving.runs.at(seq, self._serving.line.acked)).holding(seq)
+                seq = part.meta.seq
+                content = (await self._serving.runs.at(seq, self._serving.sequencer.acked)).holding(
+                    seq
+                )
             pieces.append(structs.replace(part, content=content))
         self._is_completing = False
         self._deliver(structs.replace(delivery, pieces=tuple(pieces)))
@@ -397,5 +399,5 @@ class Consumer:
 def _stop_of(stop: Stop, serving: Serving) -> Stop:
     """The end bound, with the tail as it is now for "tail"."""
     if stop.form is EndForm.TAIL:
-        return Stop(form=EndForm.POSITION, value=serving.line.acked)
+        return Stop(form=EndForm.POSITION, value=serving.sequencer.acked)
     return stop

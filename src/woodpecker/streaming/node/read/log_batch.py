@@ -25,31 +25,31 @@ class LogBatch:
         size_bytes: what it costs to hold, and takes of a consumer's credit.
     """
 
-    __slots__ = ("_batch", "_messages", "facts", "size_bytes")
+    __slots__ = ("_batch", "_messages", "meta", "size_bytes")
 
     def __init__(
         self,
-        facts: BatchMeta,
+        meta: BatchMeta,
         size_bytes: int,
         messages: Messages | None,
         batch: Batch | None = None,
     ) -> None:
-        self.facts = facts
+        self.meta = meta
         self.size_bytes = size_bytes
         self._messages = messages
         self._batch = batch
 
     def at_offset(self, offset: int) -> LogBatch:
         """The same with an offset: it is from before offsets were counted."""
-        column = structs.replace(self.facts.column, offset=offset)
-        return LogBatch(structs.replace(self.facts, column=column), self.size_bytes, self.messages)
+        column = structs.replace(self.meta.column, offset=offset)
+        return LogBatch(structs.replace(self.meta, column=column), self.size_bytes, self.messages)
 
     @property
     def messages(self) -> Messages:
         """Its messages, one per entry. Raises: Corrupt."""
         if self._messages is None:
             assert self._batch is not None
-            self._messages = _messages_of(self._batch, self.facts)
+            self._messages = _messages_of(self._batch, self.meta)
             self._batch = None
         return self._messages
 
@@ -74,19 +74,19 @@ def pieces_of(batch: Batch, name: str) -> Iterator[LogBatch]:
     for column in batch.columns:
         at = max(column.first_seq - batch.first_seq, 0)
         missed = batch.first_seq + at - column.first_seq
-        facts = BatchMeta(
+        meta = BatchMeta(
             seq=column.first_seq,
             count=column.count,
             tick=ticks[at] - missed,
             column=decode_column(column.data, where=f"log {name!r} seq {column.first_seq}"),
         )
-        yield LogBatch(facts, size_of_facts(facts), None, batch)
+        yield LogBatch(meta, size_of_meta(meta), None, batch)
 
 
-def size_of_facts(facts: BatchMeta) -> int:
+def size_of_meta(meta: BatchMeta) -> int:
     """About what a batch takes, without a look at its payloads."""
-    body = facts.column.body
-    return facts.count * ENTRY_OVERHEAD_BYTES + (
+    body = meta.column.body
+    return meta.count * ENTRY_OVERHEAD_BYTES + (
         body.size_bytes if isinstance(body, Data | Records) else 0
     )
 
@@ -104,14 +104,14 @@ def size_of_pairs(pairs: Properties) -> int:
     return sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
 
 
-def _messages_of(batch: Batch, facts: BatchMeta) -> Messages:
-    at = facts.seq - batch.first_seq
-    payloads = batch.payloads[at : at + facts.count]
-    type_ = type_of(facts)
-    types: Sequence[str] = [type_] * facts.count if type_ else ()
+def _messages_of(batch: Batch, meta: BatchMeta) -> Messages:
+    at = meta.seq - batch.first_seq
+    payloads = batch.payloads[at : at + meta.count]
+    type_ = type_of(meta)
+    types: Sequence[str] = [type_] * meta.count if type_ else ()
     if not batch.has_headers:
         return Messages(payloads=payloads, types=types)
-    split = [split_headers(pairs) for pairs in batch.headers[at : at + facts.count]]
+    split = [split_headers(pairs) for pairs in batch.headers[at : at + meta.count]]
     keys = [key for _, key, _ in split]
     properties: list[Properties] = [pairs for pairs, _, _ in split]
     if any(own is not None for _, _, own in split):
@@ -124,7 +124,7 @@ def _messages_of(batch: Batch, facts: BatchMeta) -> Messages:
     )
 
 
-def type_of(facts: BatchMeta) -> str:
+def type_of(meta: BatchMeta) -> str:
     """The type of all messages of the batch that do not name their own."""
-    body = facts.column.body
+    body = meta.column.body
     return body.type if isinstance(body, Data | Broadcast) else ""

@@ -100,7 +100,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         return parts[0], parts[1]
 
 
-def parcel_of(
+def outgoing_of(
     delivery: Delivery[LogBatch], where: Where, stop: Stop, *, unpacks: bool = False
 ) -> OutgoingBatch | None:
     """What of a delivery goes out; all of its pieces have content. None: nothing. Raises: Corrupt.
@@ -138,7 +138,7 @@ def parcel_of(
 def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
     """A record batch as it lies in the log; None: it is none."""
     (piece, *_) = delivery.pieces
-    if not isinstance(piece.facts.column.body, Records) or piece.content is None:
+    if not isinstance(piece.meta.column.body, Records) or piece.content is None:
         return None
     return OutgoingBatch(
         seqs=[delivery.seq],
@@ -170,7 +170,7 @@ def _costs(messages: Messages) -> Iterator[int]:
 def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     """All of a delivery, unfiltered."""
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
-    if isinstance(delivery.pieces[0].facts.column.body, Records):
+    if isinstance(delivery.pieces[0].meta.column.body, Records):
         messages = unpacked(contents[0].messages.payloads[0])
         cost_bytes = cost_of(messages)
     elif len(contents) == 1 and not delivery.is_joined:
@@ -193,16 +193,16 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     )
 
 
-def _end(parcel: OutgoingBatch, stop: Stop) -> int:
+def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
     """How many of the messages lie before the end bound."""
-    count = len(parcel.seqs)
+    count = len(outgoing.seqs)
     match stop.form:
-        case EndForm.POSITION if parcel.seqs[-1] >= stop.value:
-            indexes = parcel.indexes or [0] * count
-            places = zip(parcel.seqs, indexes, strict=True)
+        case EndForm.POSITION if outgoing.seqs[-1] >= stop.value:
+            indexes = outgoing.indexes or [0] * count
+            places = zip(outgoing.seqs, indexes, strict=True)
             return sum(place < (stop.value, stop.index) for place in places)
-        case EndForm.TICK if parcel.ticks[-1] >= stop.value:
-            return sum(tick < stop.value for tick in parcel.ticks)
+        case EndForm.TICK if outgoing.ticks[-1] >= stop.value:
+            return sum(tick < stop.value for tick in outgoing.ticks)
     return count
 
 

@@ -44,22 +44,22 @@ class Run:
         """Those of one channel that begin at ``seq`` or above."""
         if not self.by_vcid:
             for piece in self.pieces:
-                self.by_vcid.setdefault(piece.facts.column.vcid, []).append(piece)
+                self.by_vcid.setdefault(piece.meta.column.vcid, []).append(piece)
         own = self.by_vcid.get(vcid, [])
-        at = bisect_left(own, seq, key=lambda piece: piece.facts.seq)
+        at = bisect_left(own, seq, key=lambda piece: piece.meta.seq)
         return own[at:] if at else own
 
     def holding(self, seq: int) -> LogBatch:
         """The batch that holds ``seq``. Raises: Corrupt: somebody else wrote into this log."""
-        at = bisect_right(self.pieces, seq, key=lambda piece: piece.facts.seq) - 1
-        if at < 0 or seq >= self.pieces[at].facts.end:
+        at = bisect_right(self.pieces, seq, key=lambda piece: piece.meta.seq) - 1
+        if at < 0 or seq >= self.pieces[at].meta.end:
             where = f"seq {seq}"
             raise Corrupt(f"{where} belongs to no batch of the streaming service", where=where)
         return self.pieces[at]
 
     def since(self, seq: int) -> Sequence[LogBatch]:
         """Those that begin at ``seq`` or above."""
-        at = bisect_left(self.pieces, seq, key=lambda piece: piece.facts.seq)
+        at = bisect_left(self.pieces, seq, key=lambda piece: piece.meta.seq)
         return self.pieces[at:] if at else self.pieces
 
 
@@ -152,7 +152,7 @@ class Runs:
         if task.cancelled() or task.exception() is not None or self._is_closed:
             return
         run = task.result()
-        if not run.pieces or run.pieces[0].facts.seq != run.first or run.first in self._kept:
+        if not run.pieces or run.pieces[0].meta.seq != run.first or run.first in self._kept:
             return  # begins inside a batch: of no use to others
         self._kept[run.first] = run
         self.size_bytes += run.size_bytes

@@ -33,7 +33,7 @@ class Begin:
 
 async def channel_of(place: Serving, vcid: int) -> Vchannel:
     """The channel. Raises: Refused: GONE; MOVED: it may be at a newer owner."""
-    fold = place.line.fold
+    fold = place.sequencer.fold
     channel = fold.vchannels.get(vcid)
     if channel is None:
         if vcid not in fold.deleted:
@@ -51,16 +51,16 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
         raise Refused(moved(f"that position is of term {start.term}, this owner of {place.term}"))
     earliest = max(place.earliest, channel.trim_before, channel.seq)
     position = await _position_of(place, channel, start, earliest)
-    acked = place.line.acked
+    acked = place.sequencer.acked
     if position.seq > acked:
         await place.prove()  # a stale owner must not say so
-        acked = place.line.acked
+        acked = place.sequencer.acked
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
             text += "begin at it or before, or at 'latest'"
             raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
     if position.seq == acked:
-        low = place.line.low
+        low = place.sequencer.low
     elif position.seq < earliest:
         raise Refused(out_of_range(channel, position.seq, earliest))
     else:
@@ -90,7 +90,7 @@ async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest
         case StartForm.EARLIEST:
             return Position(max(earliest, await kept_from(place, channel)))
         case StartForm.LATEST:
-            tail = Position(place.line.acked, low=place.line.low)
+            tail = Position(place.sequencer.acked, low=place.sequencer.low)
             await place.prove()  # a stale owner's tail lies before what others have acknowledged
             return tail
         case StartForm.SEQ | StartForm.POSITION:
@@ -98,7 +98,7 @@ async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest
         case StartForm.AFTER:
             return Position(start.value, start.index, low=start.low).after()
         case StartForm.TICK | StartForm.TIME:
-            acked = place.line.acked
+            acked = place.sequencer.acked
             seq = await seq_at(place, start.value)
             if seq == acked:  # nothing that new is here: it may be at a newer owner
                 await place.prove()
@@ -109,7 +109,7 @@ async def kept_from(place: Serving, channel: Vchannel) -> int:
     """Where the channel's own retention begins: the log keeps as much as the channel that wants most."""
     if channel.retention_age_s is None:
         return 0
-    return await seq_at(place, place.line.age_clock_us - channel.retention_age_s * 1_000_000)
+    return await seq_at(place, place.sequencer.age_clock_us - channel.retention_age_s * 1_000_000)
 
 
 async def seq_at(place: Serving, tick: int) -> int:
@@ -117,8 +117,8 @@ async def seq_at(place: Serving, tick: int) -> int:
 
     The tail as it is now: what is acknowledged while the log is read counts as later [C30].
     """
-    acked = place.line.acked
-    if tick > place.line.ticks.acked:
+    acked = place.sequencer.acked
+    if tick > place.sequencer.ticks.acked:
         return acked
     try:
         when = _EPOCH + timedelta(microseconds=max(tick, 0))
@@ -144,9 +144,9 @@ async def _low_of(place: Serving, position: Position, acked: int) -> int:
 
 async def low_at(place: Serving, seq: int) -> int:
     """``low`` of the batch that holds ``seq``. Raises: OutOfRange, Corrupt and the like."""
-    if seq >= place.line.acked:
-        return place.line.low
-    return (await place.runs.at(seq, place.line.acked)).holding(seq).facts.column.low
+    if seq >= place.sequencer.acked:
+        return place.sequencer.low
+    return (await place.runs.at(seq, place.sequencer.acked)).holding(seq).meta.column.low
 
 
 async def _begins_at(place: Serving, seq: int, acked: int) -> bool:
@@ -156,10 +156,10 @@ async def _begins_at(place: Serving, seq: int, acked: int) -> bool:
     number = place.tail.attach(seq)
     if number is not None:
         slot = place.tail.read(number)
-        while slot is not None and slot.facts is None:
+        while slot is not None and slot.meta is None:
             slot = place.tail.read(slot.number + 1)
-        return slot is not None and slot.facts is not None and slot.facts.seq == seq
+        return slot is not None and slot.meta is not None and slot.meta.seq == seq
     if seq < place.earliest:
         return False
     run = await place.runs.at(seq, acked)
-    return run.holding(seq).facts.seq == seq
+    return run.holding(seq).meta.seq == seq

@@ -98,7 +98,7 @@ class Tail:
 
     def append(self, piece: LogBatch) -> Slot[Content]:
         """The next acknowledged batch; its slot."""
-        self._buffer.append(piece.facts, piece, piece.size_bytes)
+        self._buffer.append(piece.meta, piece, piece.size_bytes)
         slot = self._newest()
         assert slot is not None
         self._budget.grew(piece.size_bytes)

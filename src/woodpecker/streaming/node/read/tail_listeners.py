@@ -43,7 +43,7 @@ class TailListeners:
         """Show it to whom it concerns."""
         for consumer in list(self._by_vcid.get(slot.vcid, {}).values()):
             consumer.show(slot)
-        if slot.facts is not None and isinstance(slot.facts.column.body, Grant):
+        if slot.meta is not None and isinstance(slot.meta.column.body, Grant):
             for there in list(self._by_vcid.values()):
                 for consumer in list(there.values()):
                     consumer.show(slot)

@@ -105,9 +105,9 @@ async def fold_rest(
         async with log.read_batches(begin, end, follow=True) as batches:
             async for batch in batches:
                 for piece in pieces_of(batch, log.name):
-                    fold.apply(piece.facts)
+                    fold.apply(piece.meta)
                     if index is not None:
-                        index.add(piece.facts, piece.size_bytes)
+                        index.add(piece.meta, piece.size_bytes)
                 progress.done = fold.next_seq - begin
     except OutOfRange as error:
         raise Corrupt(

@@ -59,11 +59,11 @@ class OffsetIndex:
         self._cache: OrderedDict[str, Part | None] = OrderedDict()
         self._cached_bytes = 0
 
-    def add(self, facts: BatchMeta, size_bytes: int) -> None:
+    def add(self, meta: BatchMeta, size_bytes: int) -> None:
         """The next batch that is acknowledged, and folded."""
-        if facts.seq == self._fold.counted_from:
-            self._marking = Marking(facts.seq, self._fold.first_counted(facts.tick))
-        self._marking.add(facts, size_bytes)
+        if meta.seq == self._fold.counted_from:
+            self._marking = Marking(meta.seq, self._fold.first_counted(meta.tick))
+        self._marking.add(meta, size_bytes)
 
     # --- looking up ---
 

@@ -36,30 +36,32 @@ class Upkeep:
         replayed: entries that this life found above the newest checkpoint.
     """
 
-    def __init__(self, life: PchannelLeader, on_lost: Callable[[], None], *, replayed: int) -> None:
-        self._life = life
+    def __init__(
+        self, leader: PchannelLeader, on_lost: Callable[[], None], *, replayed: int
+    ) -> None:
+        self._leader = leader
         self._on_lost = on_lost
         # A record of a term alone is not worth a checkpoint, which leaves a revision in etcd.
-        self._idle_seq = 0 if replayed else life.line.fold.next_seq
+        self._idle_seq = 0 if replayed else leader.sequencer.fold.next_seq
         self._saved_seq = 0  # of the newest checkpoint of this life
         self._saved_bytes = 0
         self._is_swept = False  # whether no old checkpoints are known to be left
         self._changed_ms: float | None = None  # since when there is something to save
-        self._retention = Retention(life)
+        self._retention = Retention(leader)
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
         self._cursor_lag = 0  # entries
         self._said = ""  # why nothing could be saved; once is enough
-        spawn = life.runtime.spawn
+        spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
         self._tasks = [
-            spawn(self._guarded(life.timers.run()), f"transaction timers of {life.name}"),
-            spawn(self._guarded(self._run()), f"upkeep of {life.name}"),
-            spawn(self._watch(), f"end of {life.name}"),
+            spawn(self._guarded(leader.timers.run()), f"transaction timers of {leader.name}"),
+            spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
+            spawn(self._watch(), f"end of {leader.name}"),
         ]
-        if not life.counts.is_silent:
+        if not leader.counts.is_silent:
             work = self._guarded(self._measure_cursors())
-            self._tasks.append(spawn(work, f"cursor lag of {life.name}"))
+            self._tasks.append(spawn(work, f"cursor lag of {leader.name}"))
 
     async def stop(self) -> None:
         """End all of it."""
@@ -67,34 +69,34 @@ class Upkeep:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self._life.tools.quotas.forget(self._life.name)
+        self._leader.context.quotas.forget(self._leader.name)
 
     async def write_checkpoint(self) -> CheckpointsRecord | None:
         """Save the fold as it is, once it is acknowledged; None: nothing has changed.
 
         Raises: Refused, WoodpeckerError: it is not saved.
         """
-        life = self._life
-        fold = life.line.fold.copy()
-        written = life.written_bytes
+        leader = self._leader
+        fold = leader.sequencer.fold.copy()
+        written = leader.written_bytes
         if fold.next_seq == self._saved_seq:
             return None
-        life.index.cut(fold)
-        await life.settled()
-        token = life.runtime.token()
-        await life.index.save(fold, earliest=life.earliest, token=token)
+        leader.index.cut(fold)
+        await leader.settled()
+        token = leader.runtime.token()
+        await leader.index.save(fold, earliest=leader.earliest, token=token)
         name = name_of(fold.next_seq, token)
         record = await write_checkpoint(
-            life.tools.records,
-            life.log,
-            life.runtime,
+            leader.context.records,
+            leader.log,
+            leader.runtime,
             fold,
             name,
             is_first=not self._saved_seq,
             on_leftovers=self._sweep_again,
         )
         self._saved_seq, self._saved_bytes = fold.next_seq, written
-        life.counts.add(Counter.STREAM_CHECKPOINTS)
+        leader.counts.add(Counter.STREAM_CHECKPOINTS)
         return record
 
     def _sweep_again(self) -> None:
@@ -105,84 +107,84 @@ class Upkeep:
         try:
             await work
         except Exception as error:
-            self._life.line.end(OutcomeUnknown(f"internal error: {error!r}"))
+            self._leader.sequencer.end(OutcomeUnknown(f"internal error: {error!r}"))
             raise
 
     async def _watch(self) -> None:
-        await self._life.ended.wait()
+        await self._leader.ended.wait()
         self._on_lost()
 
     async def _run(self) -> None:
-        life = self._life
-        before = life.written_bytes
+        leader = self._leader
+        before = leader.written_bytes
         while True:
-            await life.runtime.sleep_ms(LOOK_MS)
-            life.line.adjust_clock(life.tools.clock.agreed_us)
-            self.bytes_s, before = life.written_bytes - before, life.written_bytes
-            self.uncheckpointed_bytes = life.written_bytes - self._saved_bytes
-            loads = loads_of(life, self.uncheckpointed_bytes)
-            life.set_rate(rates.step(life.rate, loads, measured_bytes_s=self.bytes_s))
+            await leader.runtime.sleep_ms(LOOK_MS)
+            leader.sequencer.adjust_clock(leader.context.clock.agreed_us)
+            self.bytes_s, before = leader.written_bytes - before, leader.written_bytes
+            self.uncheckpointed_bytes = leader.written_bytes - self._saved_bytes
+            loads = loads_of(leader, self.uncheckpointed_bytes)
+            leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
-            await life.tools.quotas.weigh(
-                life.name, life.line.fold, life.earliest, life.line.age_clock_us
+            await leader.context.quotas.weigh(
+                leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
             )
             if self._saving is None and (self._is_save_due() or self._retention.is_due()):
-                self._saving = life.runtime.spawn(self._save(), f"checkpoint of {life.name}")
+                self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
     async def _measure_cursors(self) -> None:
-        life = self._life
+        leader = self._leader
         while True:
             try:
-                cursors = await life.log.cursors()
-                tail = life.line.acked
+                cursors = await leader.log.cursors()
+                tail = leader.sequencer.acked
                 self._cursor_lag = max((tail - each.position for each in cursors), default=0)
             except WoodpeckerError as error:
-                _log.warning("%s: how far cursors are behind is not known: %s", life.name, error)
-            await life.runtime.sleep_ms(LAG_MS)
+                _log.warning("%s: how far cursors are behind is not known: %s", leader.name, error)
+            await leader.runtime.sleep_ms(LAG_MS)
 
     def _show(self) -> None:
-        life = self._life
-        life.counts.tell()
-        if not life.counts.is_silent:
-            life.counts.show(
-                life.line.fold,
-                life.line.ticks,
-                life.rate,
-                now_us=life.runtime.now_us(),
+        leader = self._leader
+        leader.counts.tell()
+        if not leader.counts.is_silent:
+            leader.counts.show(
+                leader.sequencer.fold,
+                leader.sequencer.ticks,
+                leader.rate,
+                now_us=leader.runtime.now_us(),
                 unsaved_bytes=self.uncheckpointed_bytes,
                 cursor_lag=self._cursor_lag,
-                tail=life.audience.count - life.reading,
-                catchup=life.reading,
+                tail=leader.listeners.count - leader.reading,
+                catchup=leader.reading,
             )
 
     def _is_save_due(self) -> bool:
-        life, settings = self._life, self._life.settings
-        if life.line.fold.next_seq in (self._saved_seq, self._idle_seq):
+        leader, settings = self._leader, self._leader.settings
+        if leader.sequencer.fold.next_seq in (self._saved_seq, self._idle_seq):
             self._changed_ms = None
             return False
         if self._changed_ms is None:
-            self._changed_ms = life.runtime.monotonic_ms()
+            self._changed_ms = leader.runtime.monotonic_ms()
         return (
             self.uncheckpointed_bytes >= settings.checkpoint_bytes
-            or life.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
+            or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
         )
 
     async def _save(self) -> None:
-        life = self._life
+        leader = self._leader
         try:
-            await life.follow_level()
+            await leader.follow_level()
             if self._is_save_due():
                 record = await self.write_checkpoint()
                 self._changed_ms = None
                 if record is not None and not self._is_swept:
-                    self._is_swept = await sweep_checkpoints(life.log, record)
+                    self._is_swept = await sweep_checkpoints(leader.log, record)
             await self._retention.apply()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
             reason = re.sub(r"\d+", "", str(error))  # sizes differ each time
             if reason != self._said:
-                _log.warning("%s: no checkpoint or trim, tried again: %s", life.name, error)
+                _log.warning("%s: no checkpoint or trim, tried again: %s", leader.name, error)
             self._said = reason
-            await life.runtime.sleep_ms(5 * LOOK_MS)
+            await leader.runtime.sleep_ms(5 * LOOK_MS)
         finally:
             self._saving = None

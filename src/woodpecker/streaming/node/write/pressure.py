@@ -11,12 +11,14 @@ SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # of the oldest unacknowledged batch
 SOFT_UNSAVED_BYTES, HARD_UNSAVED_BYTES = 256 << 20, 1 << 30
 
 
-def loads_of(life: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
+def loads_of(leader: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
     """All sources of pressure now."""
-    queue = life.settings.queue_bytes
-    age_s = (life.line.oldest_unacked_us or 0) / 1e6
+    queue = leader.settings.queue_bytes
+    age_s = (leader.sequencer.oldest_unacked_us or 0) / 1e6
     return (
-        Load(name="queue", value=life.line.queued_bytes, soft=queue * 0.75, hard=queue * 0.95),
+        Load(
+            name="queue", value=leader.sequencer.queued_bytes, soft=queue * 0.75, hard=queue * 0.95
+        ),
         Load(name="oldest unacknowledged", value=age_s, soft=SOFT_AGE_S, hard=HARD_AGE_S),
         Load(
             name="uncheckpointed",

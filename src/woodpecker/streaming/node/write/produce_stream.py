@@ -57,11 +57,11 @@ class Production:
     """One Produce stream on the life that serves it."""
 
     def __init__(
-        self, life: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
+        self, leader: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
     ) -> None:
-        self._life = life
+        self._leader = leader
         self._stream = stream
-        self._visitor = ChannelAuthorizer(life.tools.guard)
+        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
         self._outbox: Outbox[frames.ProduceDown] = Outbox(stream)
         self._sessions: dict[int, _Session] = {}
         self._unanswered = 0
@@ -73,21 +73,21 @@ class Production:
 
     async def run(self) -> None:
         """Serve until the stream ends."""
-        settings = self._life.settings
+        settings = self._leader.settings
         self._outbox.put(
             frames.ProduceReady(
                 credit_bytes=CREDIT_BYTES,
-                rate_bytes_s=self._life.rate.frame_value,
+                rate_bytes_s=self._leader.rate.frame_value,
                 batch_max_bytes=settings.batch_max_bytes,
                 message_max_bytes=settings.message_max_bytes,
             )
         )
-        number = self._life.join(self)
-        receiving = self._life.runtime.spawn(self._receive(), "receive a Produce stream")
+        number = self._leader.join(self)
+        receiving = self._leader.runtime.spawn(self._receive(), "receive a Produce stream")
         try:
             await self._outbox.run()
         finally:
-            self._life.part(number)
+            self._leader.part(number)
             tasks = [receiving, *([self._proving] if self._proving else [])]
             for task in tasks:
                 task.cancel()
@@ -113,7 +113,7 @@ class Production:
         except Refused:  # the client has gone
             self._outbox.end()
         except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a Produce stream of %s failed", self._life.name)
+            _log.exception("a Produce stream of %s failed", self._leader.name)
             self._stream.cut()
             self._outbox.end()
 
@@ -124,11 +124,13 @@ class Production:
                 await self._answered.wait()
             await self._outbox.wait_below(CREDIT_BYTES)  # the client has to read, too
             if isinstance(frame, frames.Batch):
-                fold = self._life.line.fold
-                if self._visitor.is_undecided(Right.WRITE, fold, frame.vcid):
-                    await self._visitor.look_up(self._life.tools.records, fold, frame.vcid)
+                fold = self._leader.sequencer.fold
+                if self._channel_authorizer.is_undecided(Right.WRITE, fold, frame.vcid):
+                    await self._channel_authorizer.look_up(
+                        self._leader.context.records, fold, frame.vcid
+                    )
                 cost = cost_of(frame.messages)
-                await self._life.wait_for_room(cost)
+                await self._leader.wait_for_room(cost)
                 self._batch(frame, cost)
             else:
                 self._take(frame)
@@ -169,7 +171,7 @@ class Production:
     def _refuse(self, session: int, sequence: int, refusal: Refusal, cost: int = 0) -> None:
         """Refuse in order: after the answers to all that came before."""
         refused = _refused(session, sequence, refusal)
-        self._life.line.after_all(self._reply(session, sequence, cost, lambda: refused))
+        self._leader.sequencer.after_all(self._reply(session, sequence, cost, lambda: refused))
 
     def _refuse_if_owner(self, session: int, sequence: int, refuse: Refuse, cost: int = 0) -> None:
         """Refuse by what is *not* in the fold: a replaced owner must not say so [C7]."""
@@ -185,16 +187,16 @@ class Production:
                 return
             self._doubts.append(answer)
             if self._proving is None:
-                self._proving = self._life.runtime.spawn(self._prove(), "prove refusals")
+                self._proving = self._leader.runtime.spawn(self._prove(), "prove refusals")
 
-        self._life.line.after_all(settled)
+        self._leader.sequencer.after_all(settled)
 
     async def _prove(self) -> None:
         while self._doubts:
             doubts, self._doubts = self._doubts, []
             refusal = None
             try:
-                await self._life.prove()
+                await self._leader.prove()
             except Refused as error:
                 refusal = error.refusal
                 if refusal.kind is not ErrorCode.MOVED:
@@ -209,22 +211,24 @@ class Production:
 
     def _batch(self, batch: frames.Batch, cost: int) -> None:
         """Judge, sequence, fold, submit: one step. The hot path."""
-        life, messages = self._life, batch.messages
+        leader, messages = self._leader, batch.messages
         size = cost - ENTRY_OVERHEAD_BYTES * len(messages)
         session = self._sessions.get(batch.session)
-        problem, malformed = life.refusal, problem_of(messages, life.settings)
+        problem, malformed = leader.refusal, problem_of(messages, leader.settings)
         if session is None:
             problem = Refusal(
                 kind=ErrorCode.INVALID, message=f"session {batch.session} was not attached"
             )
-        elif denied := self._visitor.problem(Right.WRITE, life.line.fold, batch.vcid):
+        elif denied := self._channel_authorizer.problem(
+            Right.WRITE, leader.sequencer.fold, batch.vcid
+        ):
             problem = denied
         elif batch.sequence < 0 and not batch.ephemeral:
             problem = Refusal(
                 kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on"
             )
         elif batch.ephemeral:
-            problem = malformed or too_large(size, _largest(messages), life.settings) or problem
+            problem = malformed or too_large(size, _largest(messages), leader.settings) or problem
         if problem is not None or session is None:
             assert problem is not None
             self._refuse(batch.session, batch.sequence, problem, cost)
@@ -233,55 +237,55 @@ class Production:
             self._ephemeral(batch, cost)
             return
         asked = _asked(batch, session, size)
-        line = life.line
+        sequencer = leader.sequencer
         judged = judge(
-            line.fold,
+            sequencer.fold,
             asked,
-            tick=line.next_tick,
-            pressure=life.pressure_on(batch.vcid),
-            settings=life.settings,
+            tick=sequencer.next_tick,
+            pressure=leader.pressure_on(batch.vcid),
+            settings=leader.settings,
         )
         match judged:
             case Repeat(result=result):  # before its form: what was written once was right
-                life.counts.repeat()
+                leader.counts.repeat()
                 ack = _ack(batch, result)
                 answer = self._reply(batch.session, batch.sequence, cost, lambda: ack)
-                line.after_all(answer, is_repeat=True)
+                sequencer.after_all(answer, is_repeat=True)
             case _ if malformed is not None:
                 self._refuse(batch.session, batch.sequence, malformed, cost)
             case Admit():
                 self._write(batch, judged, size, cost)
             case Refuse():
-                life.counts.refused(judged.refusal)
+                leader.counts.refused(judged.refusal)
                 self._refuse_if_owner(batch.session, batch.sequence, judged, cost)
 
     def _write(self, batch: frames.Batch, admit: Admit, size: int, cost: int) -> None:
-        life, data = self._life, admit.data
-        sent_ms = life.runtime.monotonic_ms()
+        leader, data = self._leader, admit.data
+        sent_ms = leader.runtime.monotonic_ms()
 
         def say() -> frames.Ack:
-            life.counts.ack(size, life.runtime.monotonic_ms() - sent_ms)
+            leader.counts.ack(size, leader.runtime.monotonic_ms() - sent_ms)
             return ack
 
         answer = self._reply(batch.session, batch.sequence, cost, say)
         try:
             headers = headers_of(batch.messages, data.type)
-            facts = life.line.write(admit, batch.messages, size, answer, headers)
-            life.tools.quotas.wrote(life.name, life.line.fold, batch.vcid, size)
+            meta = leader.sequencer.write(admit, batch.messages, size, answer, headers)
+            leader.context.quotas.wrote(leader.name, leader.sequencer.fold, batch.vcid, size)
         except WoodpeckerError as error:
-            refusal = _refusal_of(error, life.line)
-            life.line.after_all(lambda _: answer(refusal))
+            refusal = _refusal_of(error, leader.sequencer)
+            leader.sequencer.after_all(lambda _: answer(refusal))
             return
-        ack = _ack(batch, life.line.fold.sessions[data.producer].results[-1])
-        written = facts.column.body
+        ack = _ack(batch, leader.sequencer.fold.sessions[data.producer].results[-1])
+        written = meta.column.body
         if isinstance(written, Data) and written.number >= 0:
-            life.timers.wrote(written)
+            leader.timers.wrote(written)
 
     def _ephemeral(self, batch: frames.Batch, cost: int) -> None:
         """Ticked, shown when all before it is acknowledged, never written."""
-        life, line = self._life, self._life.line
-        if batch.vcid not in line.fold.vchannels:
-            refuse = Refuse(refusal=gone(batch.vcid), rests_on=line.fold.next_seq)
+        leader, sequencer = self._leader, self._leader.sequencer
+        if batch.vcid not in sequencer.fold.vchannels:
+            refuse = Refuse(refusal=gone(batch.vcid), rests_on=sequencer.fold.next_seq)
             self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
             return
         tick = self._unpersisted_tick(batch.session, batch.sequence, cost)
@@ -294,19 +298,23 @@ class Production:
 
         def show() -> frames.Ack:
             ephemeral = Ephemeral(
-                vcid=batch.vcid, tick=tick, seq=line.acked, messages=batch.messages, size_bytes=cost
+                vcid=batch.vcid,
+                tick=tick,
+                seq=sequencer.acked,
+                messages=batch.messages,
+                size_bytes=cost,
             )
-            life.show_ephemeral(ephemeral)
+            leader.show_ephemeral(ephemeral)
             return ack
 
-        line.after_all(self._reply(batch.session, batch.sequence, cost, show), tick=tick)
+        sequencer.after_all(self._reply(batch.session, batch.sequence, cost, show), tick=tick)
 
     def _unpersisted_tick(self, session: int, sequence: int, cost: int = 0) -> int | None:
         """A tick for something that is not written; None: it was refused."""
         try:
-            tick = self._life.line.unpersisted_tick()
+            tick = self._leader.sequencer.unpersisted_tick()
         except WoodpeckerError as error:
-            self._refuse(session, sequence, _refusal_of(error, self._life.line), cost)
+            self._refuse(session, sequence, _refusal_of(error, self._leader.sequencer), cost)
             return None
         if tick is None:
             self._refuse(session, sequence, moved("this owner leaves"), cost)
@@ -315,18 +323,20 @@ class Production:
     # --- sessions ---
 
     def _attach(self, frame: frames.Attach) -> None:
-        line = self._life.line
+        sequencer = self._leader.sequencer
         if frame.producer:
-            frame = replace(frame, producer=own_name(self._visitor.caller, frame.producer))
-        if self._life.refusal is not None:
-            self._refuse(frame.session, -1, self._life.refusal)
+            frame = replace(
+                frame, producer=own_name(self._channel_authorizer.principal, frame.producer)
+            )
+        if self._leader.refusal is not None:
+            self._refuse(frame.session, -1, self._leader.refusal)
         elif len(frame.producer) > PRODUCER_MAX_CHARS:
             text = f"a producer id of {len(frame.producer)} characters; allowed are {PRODUCER_MAX_CHARS}"
             self._refuse(frame.session, -1, Refusal(kind=ErrorCode.INVALID, message=text))
         elif frame.producer and frame.epoch < 0:
             self._grant(frame)
         elif frame.producer:
-            found = attach(line.fold, frame.producer, frame.epoch)
+            found = attach(sequencer.fold, frame.producer, frame.epoch)
             if isinstance(found, Refuse):
                 self._refuse_if_owner(frame.session, -1, found)
             else:
@@ -336,26 +346,26 @@ class Production:
 
     def _grant(self, frame: frames.Attach) -> None:
         """A named producer's next epoch: durable before it is told."""
-        line = self._life.line
-        body = grant(line.fold, frame.producer, tick=line.next_tick)
+        sequencer = self._leader.sequencer
+        body = grant(sequencer.fold, frame.producer, tick=sequencer.next_tick)
         if isinstance(body, Refuse):
             self._refuse(frame.session, -1, body.refusal)
             return
         try:
-            line.write_control(body)
+            sequencer.write_control(body)
         except WoodpeckerError as error:
-            self._refuse(frame.session, -1, _refusal_of(error, line))
+            self._refuse(frame.session, -1, _refusal_of(error, sequencer))
             return
-        self._life.timers.decided()
-        self._attached(frame.session, granted(line.fold, frame.producer))
+        self._leader.timers.decided()
+        self._attached(frame.session, granted(sequencer.fold, frame.producer))
 
     def _grant_anonymous(self, frame: frames.Attach) -> None:
         """A new id, in memory alone: its first batch introduces it."""
         tick = self._unpersisted_tick(frame.session, -1)
         if tick is None:
             return
-        seq = self._life.line.fold.next_seq
-        producer = own_name(self._visitor.caller, self._life.runtime.token())
+        seq = self._leader.sequencer.fold.next_seq
+        producer = own_name(self._channel_authorizer.principal, self._leader.runtime.token())
         fresh = AttachedAs(producer=producer, epoch=0, next_sequence=0, rests_on=seq)
         self._attached(frame.session, fresh, tick)
 
@@ -363,14 +373,14 @@ class Production:
         self._sessions[session] = _Session(producer=found.producer, epoch=found.epoch)
         said = frames.Attached(
             session=session,
-            producer=told_name(self._visitor.caller, found.producer),
+            producer=told_name(self._channel_authorizer.principal, found.producer),
             epoch=found.epoch,
             next_sequence=found.next_sequence,
             grant_tick=grant_tick,
         )
         answer = self._reply(session, -1, 0, lambda: said)
-        self._life.line.after_all(answer, tick=grant_tick if grant_tick >= 0 else None)
-        if len(self._sessions) > self._life.settings.sessions_per_pchannel:
+        self._leader.sequencer.after_all(answer, tick=grant_tick if grant_tick >= 0 else None)
+        if len(self._sessions) > self._leader.settings.sessions_per_pchannel:
             self._is_closing = True  # nobody says which ones are over: a new stream has the others
             self._close_if_answered()
 
@@ -378,10 +388,10 @@ class Production:
         session = self._sessions.get(frame.session)
         if session is None:
             return
-        fold = self._life.line.fold
+        fold = self._leader.sequencer.fold
         txn = open_txn(fold, session.producer, frame.txn_number)
         if txn is not None and fold.open[txn].epoch == session.epoch:
-            self._life.timers.touch(txn)
+            self._leader.timers.touch(txn)
 
 
 def _asked(batch: frames.Batch, session: _Session, size: int) -> Asked:
@@ -424,9 +434,11 @@ def _refused(session: int, sequence: int, refusal: Refusal) -> frames.BatchRefus
     return frames.BatchRefused(session=session, sequence=sequence, refusal=refusal)
 
 
-def _refusal_of(error: WoodpeckerError, line: Sequencer) -> Refusal:
+def _refusal_of(error: WoodpeckerError, sequencer: Sequencer) -> Refusal:
     """Of a batch that was not taken by the line."""
-    if isinstance(error, NotWritten) and line.ended is None:  # no room in the queue or on the disk
+    if (
+        isinstance(error, NotWritten) and sequencer.ended is None
+    ):  # no room in the queue or on the disk
         return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
     if isinstance(error, InvalidRequest):
         return Refusal(kind=ErrorCode.INVALID, message=str(error))

@@ -17,12 +17,12 @@ LEAST_MS, MOST_MS = 100.0, 1000.0  # between two looks while a transaction is op
 class Timers:
     """Timers of the open transactions of one owner's life. Nothing runs while none is open."""
 
-    def __init__(self, line: Sequencer, runtime: Runtime, *, max_age_ms: int) -> None:
-        self._line = line
+    def __init__(self, sequencer: Sequencer, runtime: Runtime, *, max_age_ms: int) -> None:
+        self._sequencer = sequencer
         self._runtime = runtime
-        self._expiry = Expiry(max_age_ms=max_age_ms, monotonic_us=line.monotonic_us)
+        self._expiry = Expiry(max_age_ms=max_age_ms, monotonic_us=sequencer.monotonic_us)
         self._began = asyncio.Event()
-        for txn, found in line.fold.open.items():
+        for txn, found in sequencer.fold.open.items():
             self._begin(txn, found.keep_alive_ms)
 
     def wrote(self, data: Data) -> None:
@@ -42,11 +42,11 @@ class Timers:
 
     def decided(self) -> None:
         """Some may have been decided: by a commit, a newer epoch, the end of a channel."""
-        self._expiry.keep_only(self._line.fold.open)
+        self._expiry.keep_only(self._sequencer.fold.open)
 
     async def run(self) -> None:
         """Give up what is due, until cancelled or the line has ended."""
-        while self._line.ended is None:
+        while self._sequencer.ended is None:
             self._advance()
             for txn, reason in self._expiry.due():
                 self._give_up(txn, reason)
@@ -59,16 +59,16 @@ class Timers:
                 await self._runtime.sleep_ms(min(max(left_us / 1000, LEAST_MS), MOST_MS))
 
     def _give_up(self, txn: int, reason: str) -> None:
-        body = judge_abort(self._line.fold, txn, reason)
+        body = judge_abort(self._sequencer.fold, txn, reason)
         if body is None:
             return
         try:
-            self._line.write_control(body, vcid=self._line.fold.open[txn].vcid)
+            self._sequencer.write_control(body, vcid=self._sequencer.fold.open[txn].vcid)
         except WoodpeckerError:
             return  # no room, or the end of this life: it stays due
 
     def _advance(self) -> None:
-        self._expiry.advance(self._line.monotonic_us, self._line.oldest_unacked_us)
+        self._expiry.advance(self._sequencer.monotonic_us, self._sequencer.oldest_unacked_us)
 
     def _begin(self, txn: int, keep_alive_ms: int) -> None:
         self._expiry.begin(txn, keep_alive_ms)

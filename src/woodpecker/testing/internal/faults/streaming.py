@@ -114,10 +114,10 @@ class Service:
         name = self.rng.choice(self.loaded)
         found = self.rng.choice(self.nodes)
 
-        async def look(desk: AdminClient) -> None:
+        async def look(admin: AdminClient) -> None:
             nonlocal found
-            pchannel = (await desk.channel(name)).pchannel
-            state = await desk.ask(DescribeCluster(), "find an owner")
+            pchannel = (await admin.channel(name)).pchannel
+            state = await admin.ask(DescribeCluster(), "find an owner")
             owners = {each.pchannel: each.node for each in state.pchannels}
             found = next((node for node in self.nodes if node.node == owners[pchannel]), found)
 
@@ -128,13 +128,13 @@ class Service:
         """Ask the coordinator, as commands do; what it refuses is no fault."""
         runtime = SystemRuntime()
         dialer = GrpcDialer(runtime)
-        desk = AdminClient(dialer, self.addresses, runtime)
+        admin = AdminClient(dialer, self.addresses, runtime)
         try:
-            await work(desk)
+            await work(admin)
         except WoodpeckerError as error:
             say(f"    refused: {error}")
         finally:
-            await desk.close()
+            await admin.close()
             await dialer.close()
 
 
@@ -182,8 +182,8 @@ async def pchannel_moved(service: Service) -> None:
     """A planned move."""
     name = service.rng.choice(service.loaded)
 
-    async def move(desk: AdminClient) -> None:
-        await desk.ask(Move(pchannel=(await desk.channel(name)).pchannel), "move")
+    async def move(admin: AdminClient) -> None:
+        await admin.ask(Move(pchannel=(await admin.channel(name)).pchannel), "move")
 
     await service.ask(move)
     await service.pause(1, 2)
@@ -193,10 +193,10 @@ async def node_drained(service: Service) -> None:
     """Emptied, and taken back."""
     node = (await service.node()).node
 
-    async def drain(desk: AdminClient) -> None:
-        await desk.ask(Drain(node=node), "drain")
+    async def drain(admin: AdminClient) -> None:
+        await admin.ask(Drain(node=node), "drain")
         await service.pause(3, 6)
-        await desk.ask(Drain(node=node, draining=False), "take back")
+        await admin.ask(Drain(node=node, draining=False), "take back")
 
     await service.ask(drain)
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from woodpecker.streaming.core.acks import Acks, Range
-from woodpecker.streaming.core.admission import facts_of
+from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Data, Term
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
@@ -45,22 +45,22 @@ def _story() -> list[BatchMeta]:
     ]
     fold, story = Fold(), []
     for tick, (body, vcid) in enumerate(bodies):
-        facts = facts_of(fold, body, tick=tick, limit=FOREVER, vcid=vcid)
-        fold.apply(facts)
-        story.append(facts)
+        meta = meta_of(fold, body, tick=tick, limit=FOREVER, vcid=vcid)
+        fold.apply(meta)
+        story.append(meta)
     return story
 
 
 STORY = _story()
-LOWS = [facts.column.low for facts in STORY] + [len(STORY)]  # of the place before each batch
+LOWS = [meta.column.low for meta in STORY] + [len(STORY)]  # of the place before each batch
 
 
 def delivered_from(start: Position, read_from: int, end: int) -> tuple[list[Position], Position]:
     """Messages that a reader gets, and where it stands, of the log below ``end`` from ``read_from`` on."""
     assembly = Assembly[None](1, start=start, read_from=read_from, assembly_bytes=0)
     found: list[Position] = []
-    for facts in STORY[read_from:end]:
-        delivery = assembly.feed(facts, None)
+    for meta in STORY[read_from:end]:
+        delivery = assembly.feed(meta, None)
         if delivery is not None:
             found += [delivery.position(at) for at in range(delivery.skip, delivery.count)]
     return found, assembly.next

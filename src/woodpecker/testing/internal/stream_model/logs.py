@@ -20,18 +20,18 @@ class Logs:
         self._last: list[BatchMeta | None] = [None]
         self._folds = [new_fold()]
 
-    def add(self, log: int, facts: BatchMeta) -> int:
+    def add(self, log: int, meta: BatchMeta) -> int:
         """The log after one more batch. Raises: Corrupt: it cannot follow."""
-        key = (log, facts)
+        key = (log, meta)
         found = self._numbers.get(key)
         if found is not None:
             return found
         fold = self._folds[log].copy()
-        fold.apply(facts)
+        fold.apply(meta)
         number = self._numbers[key] = len(self._parents)
         self._parents.append(log)
         self._depths.append(self._depths[log] + 1)
-        self._last.append(facts)
+        self._last.append(meta)
         self._folds.append(fold)
         return number
 
@@ -47,9 +47,9 @@ class Logs:
         """All its batches, in order."""
         found = []
         while log != EMPTY:
-            facts = self._last[log]
-            assert facts is not None
-            found.append(facts)
+            meta = self._last[log]
+            assert meta is not None
+            found.append(meta)
             log = self._parents[log]
         return found[::-1]
 

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.admission import Admit, Asked, Pressure, data_facts, facts_of, judge
+from woodpecker.streaming.core.admission import Admit, Asked, Pressure, data_meta, judge, meta_of
 from woodpecker.streaming.core.assembly import Assembly, read_from
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Body, Create, Data, Term
 from woodpecker.streaming.core.values import Position
@@ -129,13 +129,13 @@ class ReadModel:
         tick = fold.last_tick + 1
         admit = judge(fold, asked, tick=tick, pressure=Pressure(), settings=DEFAULTS)
         assert isinstance(admit, Admit), admit
-        after = self.logs.add(log, data_facts(fold, admit, tick=tick, limit=LIMIT))
+        after = self.logs.add(log, data_meta(fold, admit, tick=tick, limit=LIMIT))
         yield (word, producer), (after, count + 1)
 
     def _control(self, log: int, body: Body, vcid: int) -> int:
         fold = self.logs.fold(log)
-        facts = facts_of(fold, body, tick=fold.last_tick + 1, limit=LIMIT, vcid=vcid)
-        return self.logs.add(log, facts)
+        meta = meta_of(fold, body, tick=fold.last_tick + 1, limit=LIMIT, vcid=vcid)
+        return self.logs.add(log, meta)
 
     # ----------------------------------------------------------------------------------- checks
 
@@ -155,7 +155,7 @@ class ReadModel:
         """S6: from each message, from after each, and from each batch: exactly the rest."""
         starts = [message.position for message in whole]
         starts += [replace(one, index=one.index + 1) for one in starts]
-        starts += [Position(facts.seq, low=facts.column.low) for facts in batches]
+        starts += [Position(meta.seq, low=meta.column.low) for meta in batches]
         for start in starts:
             rest, _ = self._read(batches, start)
             if rest != [message for message in whole if message.position >= start]:
@@ -186,21 +186,21 @@ class ReadModel:
         begin = self.rules.read_from(start, earliest=0)
         assembly = Reader(1, start=start, read_from=begin, assembly_bytes=0)
         found = []
-        for facts in batches:
-            body = facts.column.body
-            if facts.seq < begin:
+        for meta in batches:
+            body = meta.column.body
+            if meta.seq < begin:
                 continue
             is_other = isinstance(body, Data) and body.type != only and not body.commit
             if only is not None and not self.rules.filters_whole and is_other:
-                assembly.pass_over(facts.end)
+                assembly.pass_over(meta.end)
                 continue
-            delivery = assembly.feed(facts, None)
+            delivery = assembly.feed(meta, None)
             if delivery is None:
                 continue
             entries = [
-                (piece.facts.seq + index, getattr(piece.facts.column.body, "type", ""))
+                (piece.meta.seq + index, getattr(piece.meta.column.body, "type", ""))
                 for piece in delivery.pieces
-                for index in range(piece.facts.count)
+                for index in range(piece.meta.count)
             ]
             for index in range(delivery.skip, delivery.count):
                 message = Message(delivery.position(index), *entries[index])

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
-from woodpecker.streaming.core.admission import Pressure, Refuse, facts_of
+from woodpecker.streaming.core.admission import Pressure, Refuse, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Commit, Create, Records, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed
@@ -100,11 +100,11 @@ def every_time_anew(fold: Fold, vcid: int, records: Records, **more: Any) -> Any
 class CountsBatches(Fold):
     """Mutant: a batch is one message."""
 
-    def apply(self, facts: BatchMeta) -> None:
-        before = self.offsets.get(facts.column.vcid)
-        super().apply(facts)
-        if before is not None and isinstance(facts.column.body, Records):
-            self.offsets[facts.column.vcid] = structs.replace(before, next=before.next + 1)
+    def apply(self, meta: BatchMeta) -> None:
+        before = self.offsets.get(meta.column.vcid)
+        super().apply(meta)
+        if before is not None and isinstance(meta.column.body, Records):
+            self.offsets[meta.column.vcid] = structs.replace(before, next=before.next + 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +160,7 @@ class RecordsModel:
         fold = self.logs.fold(log)
         tick = fold.last_tick + 1
         return self.logs.add(
-            log, facts_of(fold, body, tick=tick, limit=FOREVER, vcid=vcid, term=term)
+            log, meta_of(fold, body, tick=tick, limit=FOREVER, vcid=vcid, term=term)
         )
 
     def _term(self, log: int, term: int) -> int:
@@ -174,15 +174,15 @@ class RecordsModel:
             return "a reader was shown an offset that stands for another record now"
         written: dict[int, int] = {}
         next_offset, last = 0, -1
-        for facts in self.logs.batches(state.log):
-            body = facts.column.body
+        for meta in self.logs.batches(state.log):
+            body = meta.column.body
             if not isinstance(body, Records):
                 continue
-            if facts.column.offset != next_offset:
-                return f"two records have the offset {facts.column.offset}"
+            if meta.column.offset != next_offset:
+                return f"two records have the offset {meta.column.offset}"
             if body.sequence <= last:
                 return "a batch is there twice, or behind one that was sent after it"
-            written[body.sequence] = facts.column.offset
+            written[body.sequence] = meta.column.offset
             next_offset, last = next_offset + body.count, body.sequence
         for at, batch in enumerate(state.batches):
             if batch.is_done and written.get(FIRST[at]) != batch.offset:

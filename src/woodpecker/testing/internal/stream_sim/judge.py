@@ -255,7 +255,7 @@ async def _read(
 
 def _payloads(piece: LogBatch) -> Sequence[bytes]:
     messages = piece.messages
-    if isinstance(piece.facts.column.body, Records):
+    if isinstance(piece.meta.column.body, Records):
         messages = unpacked(messages.payloads[0])
     return messages.payloads
 
@@ -274,13 +274,13 @@ async def _batches(log: Log, begin: int) -> list[Written]:
     async with log.read_batches(begin, await log.tail(), follow=True) as batches:
         async for batch in batches:
             for piece in pieces_of(batch, log.name):
-                facts, body = piece.facts, piece.facts.column.body
+                meta, body = piece.meta, piece.meta.column.body
                 found.append(
                     Written(
-                        facts.seq,
-                        facts.tick,
-                        facts.column.term,
-                        facts.column.vcid,
+                        meta.seq,
+                        meta.tick,
+                        meta.column.term,
+                        meta.column.vcid,
                         type(body).__name__,
                         tuple(_payloads(piece)),
                         body.id if isinstance(body, Broadcast) else 0,

@@ -50,9 +50,9 @@ def stream_acks_when_sequenced() -> Patches:
     submit = Sequencer._submit
 
     def hasty(
-        self: Any, facts: BatchMeta, messages: Any, size_bytes: int, answer: Any, headers: Any
+        self: Any, meta: BatchMeta, messages: Any, size_bytes: int, answer: Any, headers: Any
     ) -> BatchMeta:
-        done = submit(self, facts, messages, size_bytes, None, headers)
+        done = submit(self, meta, messages, size_bytes, None, headers)
         if answer is not None:
             asyncio.get_running_loop().call_soon(answer, None)
         return done
@@ -93,16 +93,16 @@ def stream_attaches_one_below() -> Patches:
 def stream_suppresses_by_own_seq() -> Patches:
     hold = Assembly._hold
 
-    def skips(self: Any, txn: Any, facts: BatchMeta, size_bytes: int, content: Any) -> None:
-        hold(self, txn, facts, size_bytes, content)
-        if facts.seq < self._start.seq:
+    def skips(self: Any, txn: Any, meta: BatchMeta, size_bytes: int, content: Any) -> None:
+        hold(self, txn, meta, size_bytes, content)
+        if meta.seq < self._start.seq:
             txn.pieces.pop()
 
     deliver = Assembly._delivered
 
     def counted(self: Any, delivery: Any) -> Any:
         if delivery.is_txn and not delivery.is_joined:
-            count = sum(piece.facts.messages for piece in delivery.pieces)
+            count = sum(piece.meta.messages for piece in delivery.pieces)
             delivery = structs.replace(delivery, count=count)
         return deliver(self, delivery)
 
@@ -171,11 +171,11 @@ def stream_judges_the_transaction_first() -> Patches:
 def stream_writes_into_what_is_deleted() -> Patches:
     apply = Fold.apply
 
-    def keeps(self: Any, facts: BatchMeta) -> None:
-        channel = self.vchannels.get(facts.column.vcid)
-        apply(self, facts)
-        if isinstance(facts.column.body, Delete) and channel is not None:
-            self.vchannels[facts.column.vcid] = channel
+    def keeps(self: Any, meta: BatchMeta) -> None:
+        channel = self.vchannels.get(meta.column.vcid)
+        apply(self, meta)
+        if isinstance(meta.column.body, Delete) and channel is not None:
+            self.vchannels[meta.column.vcid] = channel
 
     return [(Fold, "apply", keeps)]
 
@@ -266,11 +266,11 @@ def stream_checkpoints_run_ahead() -> Patches:
         pass
 
     async def at_once(self: Any) -> CheckpointsRecord | None:
-        self._life.settled = settled
+        self._leader.settled = settled
         try:
             return await write(self)
         finally:
-            del self._life.settled
+            del self._leader.settled
 
     return [(Upkeep, "write_checkpoint", at_once)]
 

@@ -88,9 +88,9 @@ class TownMachine(Machine):
 class SlotDialer:
     """Reaches slots by their names, whichever machine goes by them; and machines by theirs."""
 
-    def __init__(self, town: Town, source: str, caller: Principal = INSIDE) -> None:
+    def __init__(self, town: Town, source: str, principal: Principal = INSIDE) -> None:
         self._town = town
-        self._dialer: MemoryDialer = town.streams.dialer(source, caller)
+        self._dialer: MemoryDialer = town.streams.dialer(source, principal)
 
     def endpoint(self, address: str) -> Endpoint:
         if address in self._town.addresses:

@@ -75,13 +75,13 @@ class Checks:
         fold = self._logs.fold(state.log)
         script = self._setup.scripts[number]
         producer = script.name or f"anonymous {number}"
-        return state.flight == state.log and any(
+        return state.window == state.log and any(
             txn.producer == producer and txn.number == script.steps[batch].number
             for txn in fold.open.values()
         )
 
     def _lives(self, state: State, vcid: int) -> bool:
-        return state.flight == state.log and vcid in self._logs.fold(state.log).vchannels
+        return state.window == state.log and vcid in self._logs.fold(state.log).vchannels
 
     # ------------------------------------------------------------------------------ one log
 
@@ -96,8 +96,8 @@ class Checks:
         newest: dict[str, int] = {}
         deleted: set[int] = set()
         batches = self._logs.batches(log)
-        for facts in batches:
-            body, vcid = facts.column.body, facts.column.vcid
+        for meta in batches:
+            body, vcid = meta.column.body, meta.column.vcid
             if isinstance(body, Delete):
                 deleted.add(vcid)
             if not isinstance(body, Data):
@@ -111,7 +111,7 @@ class Checks:
                 return Seen(f"S16: batch {name} is in channel {vcid} after its end", written, {})
             if vcid != self._setup.scripts[int(owner)].steps[int(batch)].vcid:
                 return Seen(f"S16: batch {name} is in channel {vcid}, not its own", written, {})
-            written[name] = (facts.seq, vcid)
+            written[name] = (meta.seq, vcid)
             newest[owner] = int(batch)
         fault, delivered = self._read(batches)
         return Seen(fault or self._verdicts(log, delivered), written, delivered)
@@ -121,27 +121,27 @@ class Checks:
         assembly = Assembly[BatchMeta](1, start=Position(0), read_from=0, assembly_bytes=1 << 20)
         delivered: dict[str, int] = {}
         began: dict[int, BatchMeta] = {}
-        for facts in batches:
-            body = facts.column.body
+        for meta in batches:
+            body = meta.column.body
             if isinstance(body, Data) and body.begin:
-                began[body.txn] = facts
+                began[body.txn] = meta
             try:
-                delivery = assembly.feed(facts, facts)
+                delivery = assembly.feed(meta, meta)
             except Corrupt as error:
                 return f"S5: a reader fails: {error}", delivered
-            if delivery is None or (self._rules.readers_expire and self._is_late(facts, began)):
+            if delivery is None or (self._rules.readers_expire and self._is_late(meta, began)):
                 continue
             for piece in delivery.pieces:
-                data = piece.facts.column.body
+                data = piece.meta.column.body
                 assert isinstance(data, Data)
                 delivered[data.type] = delivery.seq
         return None, delivered
 
-    def _is_late(self, facts: BatchMeta, began: dict[int, BatchMeta]) -> bool:
+    def _is_late(self, meta: BatchMeta, began: dict[int, BatchMeta]) -> bool:
         """Mutant: the reader's own clock decides."""
-        body = facts.column.body
+        body = meta.column.body
         return (
-            isinstance(body, Data) and body.txn in began and facts.tick - began[body.txn].tick > 50
+            isinstance(body, Data) and body.txn in began and meta.tick - began[body.txn].tick > 50
         )
 
     def _verdicts(self, log: int, delivered: dict[str, int]) -> str | None:
@@ -150,11 +150,11 @@ class Checks:
         for producer, session in self._logs.fold(log).sessions.items():
             for verdict in session.verdicts:
                 names = [
-                    facts.column.body.type
-                    for facts in batches
-                    if isinstance(facts.column.body, Data)
-                    and facts.column.body.producer == producer
-                    and facts.column.body.number == verdict.number
+                    meta.column.body.type
+                    for meta in batches
+                    if isinstance(meta.column.body, Data)
+                    and meta.column.body.producer == producer
+                    and meta.column.body.number == verdict.number
                 ]
                 shown = {delivered.get(name) for name in names}
                 wanted = {None} if verdict.position is None else {verdict.position.seq}

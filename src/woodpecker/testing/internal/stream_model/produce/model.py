@@ -54,7 +54,7 @@ class ProduceModel:
                 orders=(),
                 claim=None,
                 token=0,
-                flight=log,
+                window=log,
                 log=log,
                 nodes=(Node(),) * setup.nodes,
                 clients=(Client(),) * len(setup.scripts),
@@ -86,7 +86,7 @@ class ProduceModel:
         yield from self._log(state)
         yield from self.clients.moves(state)
         if state.jumps:
-            clock = max(state.clock, self.logs.fold(state.flight).last_tick) + writing.JUMP
+            clock = max(state.clock, self.logs.fold(state.window).last_tick) + writing.JUMP
             yield ("much time passes",), state._replace(jumps=state.jumps - 1, clock=clock)
 
     # ----------------------------------------------------------------- coordinator and the log
@@ -105,8 +105,8 @@ class ProduceModel:
             )
 
     def _log(self, state: State) -> Iterator[Move]:
-        if state.log != state.flight:
-            log = self.logs.towards(state.log, state.flight)
+        if state.log != state.window:
+            log = self.logs.towards(state.log, state.window)
             yield ("the log takes a batch",), state._replace(log=log)
 
     # ----------------------------------------------------------------------------------- nodes
@@ -187,7 +187,7 @@ class ProduceModel:
         if not self.rules.claim_allows(state.claim, claim):
             return self._done(state, number, ClaimRefused())
         token = state.token + 1
-        state = state._replace(claim=claim, token=token, flight=state.log)
+        state = state._replace(claim=claim, token=token, window=state.log)
         state = self._with(state, number, token=token, view=state.log, acked=state.log)
         return self._done(state, number, WriterOpened())
 

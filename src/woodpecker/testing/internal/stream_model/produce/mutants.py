@@ -51,9 +51,9 @@ def gaps_admitted(fold: Fold, asked: Asked, tick: int) -> Verdict:
 class CountedEpochs(Fold):
     """An epoch is one more than the one before, if that is known."""
 
-    def _grant(self, facts: BatchMeta, producer: str) -> None:
+    def _grant(self, meta: BatchMeta, producer: str) -> None:
         known = self.sessions.get(producer)
-        super()._grant(facts, producer)
+        super()._grant(meta, producer)
         epoch = 1 if known is None else known.epoch + 1
         self.sessions[producer] = structs.replace(self.sessions[producer], epoch=epoch)
 
@@ -83,6 +83,6 @@ class LateAborts(Fold):
 class ForgetsDeleted(Fold):
     """A deleted channel leaves nothing behind."""
 
-    def apply(self, facts: BatchMeta) -> None:
-        super().apply(facts)
+    def apply(self, meta: BatchMeta) -> None:
+        super().apply(meta)
         self.deleted = set()

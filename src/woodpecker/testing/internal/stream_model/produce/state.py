@@ -74,7 +74,7 @@ class State(NamedTuple):
     orders: tuple[tuple[int, int], ...]  # by term: (node, life); the last one is the record's
     claim: tuple[int, int, int] | None  # (term, node, life) in the manifest
     token: int  # of the newest writer
-    flight: int  # what that one has sequenced, crashed or not
+    window: int  # what that one has sequenced, crashed or not
     log: int  # what is durable
     nodes: tuple[Node, ...]
     clients: tuple[Client, ...]

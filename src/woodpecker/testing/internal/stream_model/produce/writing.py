@@ -7,7 +7,7 @@ from typing import Any
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import orders
-from woodpecker.streaming.core.admission import Admit, Refuse, data_facts, facts_of
+from woodpecker.streaming.core.admission import Admit, Refuse, data_meta, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.ticks import next_limit, start_of_term
@@ -46,7 +46,7 @@ class Writing:
         for body, vcid in bodies:
             fold = self._logs.fold(log)
             tick = fold.last_tick + 1
-            log = self._logs.add(log, facts_of(fold, body, tick=tick, limit=STEP, vcid=vcid))
+            log = self._logs.add(log, meta_of(fold, body, tick=tick, limit=STEP, vcid=vcid))
         return log
 
     def fold_of(self, node: Node) -> Fold:
@@ -57,31 +57,31 @@ class Writing:
         """Of the next batch."""
         return max(self._logs.fold(node.view).last_tick + 1, state.clock)
 
-    def sequence(self, state: State, number: int, facts: BatchMeta) -> State:
+    def sequence(self, state: State, number: int, meta: BatchMeta) -> State:
         """One more batch in the view of the node; the log may take it if the writer is the newest."""
         node = state.nodes[number]
         try:
-            view = self._logs.add(node.view, facts)
+            view = self._logs.add(node.view, meta)
         except Corrupt as error:
             raise Broken(
                 f"the owner writes what no owner can fold: {error}", move=("node", number)
             ) from None
         state = put(state, number, node._replace(view=view))
-        return state._replace(flight=view) if node.token == state.token else state
+        return state._replace(window=view) if node.token == state.token else state
 
     def control(self, state: State, number: int, body: Body, vcid: int) -> State:
         """A control batch."""
         node = state.nodes[number]
         fold, tick = self._logs.fold(node.view), self.tick(state, node)
         limit = self._limit(fold, tick, state.clock)
-        return self.sequence(state, number, facts_of(fold, body, tick=tick, limit=limit, vcid=vcid))
+        return self.sequence(state, number, meta_of(fold, body, tick=tick, limit=limit, vcid=vcid))
 
     def data(self, state: State, number: int, admit: Admit) -> State:
         """An admitted batch."""
         node = state.nodes[number]
         fold, tick = self._logs.fold(node.view), self.tick(state, node)
         limit = self._limit(fold, tick + admit.count - 1, state.clock)
-        return self.sequence(state, number, data_facts(fold, admit, tick=tick, limit=limit))
+        return self.sequence(state, number, data_meta(fold, admit, tick=tick, limit=limit))
 
     def late_sequence(self, state: State, number: int) -> State:
         """What was judged some time ago (mutant)."""
@@ -97,8 +97,8 @@ class Writing:
         tick = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=state.clock)
         body = Term(incarnation=f"{node.life}.{node.token}", limits=self._setup.limits)
         limit = self._limit(fold, tick, state.clock)
-        facts = facts_of(fold, body, tick=tick, limit=limit, term=node.owner.term)
-        return self.sequence(state, number, facts)
+        meta = meta_of(fold, body, tick=tick, limit=limit, term=node.owner.term)
+        return self.sequence(state, number, meta)
 
     def grant(self, state: State, number: int, producer: str) -> State | Refuse:
         """A named producer's next epoch."""

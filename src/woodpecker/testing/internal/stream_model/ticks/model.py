@@ -189,25 +189,25 @@ class TicksModel:
         self, state: State, number: int, owner: Owner, ticks: Ticks
     ) -> Iterator[tuple[Any, State]]:
         """Signals, and ephemerals that wait for what is in flight."""
-        flight = [batch.tick for batch in owner.own[owner.acked :]]
-        flight += [tick for tick, _ in owner.waiting]
+        window = [batch.tick for batch in owner.own[owner.acked :]]
+        window += [tick for tick, _ in owner.waiting]
         tick = self.rules.unpersisted(ticks, owner.clock)
         if tick is not None and len(owner.waiting) < self.setup.ephemerals:
             place = (tick, len(owner.own))
             queued = owner._replace(ticks=ticks.took(tick), waiting=(*owner.waiting, place))
             yield ("owner", number, "takes an ephemeral at", tick), _put(state, number, queued)
         if state.seen is None:
-            yield from self._signals(state, number, owner, flight)
+            yield from self._signals(state, number, owner, window)
         if owner.waiting:
             yield from self._show(state, number, owner)
 
     def _signals(
-        self, state: State, number: int, owner: Owner, flight: list[int]
+        self, state: State, number: int, owner: Owner, window: list[int]
     ) -> Iterator[tuple[Any, State]]:
         ticks = owner.ticks
         assert ticks is not None
-        told = self.rules.signal(ticks, min(flight) if flight else None)
-        fresh = None if flight else self.rules.unpersisted(ticks, owner.clock)
+        told = self.rules.signal(ticks, min(window) if window else None)
+        fresh = None if window else self.rules.unpersisted(ticks, owner.clock)
         after = owner
         if fresh is not None:
             told, after = fresh, owner._replace(ticks=ticks.took(fresh))
