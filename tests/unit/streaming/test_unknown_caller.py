@@ -33,7 +33,7 @@ def guarded(served):
 async def test_no_request_is_answered():
     served = []
     answer = guarded(served).answer(requests.DeleteChannel(name="orders", request="r"))
-    with pytest.raises(LookupError, match="caller"):
+    with pytest.raises(LookupError, match="principal"):
         await asyncio.create_task(answer, context=Context())
     assert served == []
 
@@ -41,5 +41,5 @@ async def test_no_request_is_answered():
 @pytest.mark.parametrize("kind", StreamKind)
 @on_virtual_time
 async def test_no_stream_is_served(kind):
-    with pytest.raises(LookupError, match="caller"):
+    with pytest.raises(LookupError, match="principal"):
         Context().run(guarded([]).stream, kind)

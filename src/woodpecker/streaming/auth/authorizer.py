@@ -77,7 +77,7 @@ class Principal:
 
 
 INSIDE = Principal(who=MEMBER, is_inner=True)
-PRINCIPAL: ContextVar[Principal] = ContextVar("caller")
+PRINCIPAL: ContextVar[Principal] = ContextVar("principal")
 """For whom something is done; transports set it for everything that a call begins.
 
 It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
