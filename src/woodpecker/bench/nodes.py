@@ -25,8 +25,8 @@ from woodpecker.bench.processes import (
     end_with_parent,
     free_port,
 )
-from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable
+from woodpecker.host.direct_http import open_directly
 
 START_TIMEOUT_S, ASK_TIMEOUT_S = 60.0, 5.0
 

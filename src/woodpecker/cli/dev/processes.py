@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.cli.dev.layout import Program
-from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable
+from woodpecker.host.direct_http import open_directly
 from woodpecker.runtime.runtime import SystemRuntime
 
 START_TIMEOUT_S, STOP_TIMEOUT_S = 60.0, 15.0

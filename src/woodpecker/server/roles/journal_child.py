@@ -22,8 +22,8 @@ from typing import Any
 import msgspec
 
 from woodpecker.core.backoff import delay_ms
-from woodpecker.direct_http import open_directly
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.host.direct_http import open_directly
 from woodpecker.runtime.runtime import Runtime
 
 PROGRAM = "woodpecker.cli.journal"

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from woodpecker.direct_http import open_directly
+from woodpecker.host.direct_http import open_directly
 from woodpecker.host.programs import require_program
 from woodpecker.testing.servers.certificates import Certificates
 from woodpecker.testing.servers.process import LOOPBACK, Host, free_port, wait_until_stopped
