@@ -108,8 +108,10 @@ class FileSource:
             await self._wakes.poll(is_due, timeout_ms)
 
     async def seq_at(self, timestamp_us: int) -> int:
+        # An end taken after the search could lie beyond entries that the search has not seen.
+        end = await self.visible_end()
         found = await self._start(lambda: self._find_time(timestamp_us))
-        return await self.visible_end() if found is None else found
+        return end if found is None else found
 
     async def check_rest(self) -> None:
         await self._start(self._check_padding)

@@ -130,6 +130,8 @@ class ObjectSource:
 
     async def seq_at(self, timestamp_us: int) -> int:
         """See the port: by bisection over block headers, then inside the block."""
+        # An end taken after the search could lie beyond entries that the search has not seen.
+        end = await self.visible_end()
         low, high = 0, await self._count(0)
         while low < high:
             middle = (low + high) // 2
@@ -142,7 +144,7 @@ class ObjectSource:
                 high = middle
         block = await self._fetch(low)
         if block is None:
-            return await self.visible_end()
+            return end
         for index in range(block.count):
             if block.timestamp_of(index) >= timestamp_us:
                 return block.header.base_seq + index
