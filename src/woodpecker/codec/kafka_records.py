@@ -1,7 +1,8 @@
-"""Record batches of Kafka, magic 2: check one that came, set its offset, look inside, build one. Pure.
+"""Kafka's record batches (magic 2): pure functions that validate, patch, unpack and build them.
 
-A batch is stored and handed on as its producer made it. Base offset and leader epoch stand before what the CRC
-covers, so they are set without a new one. Nobody looks inside but who needs to: our own readers and look-ups by time.
+A batch is stored and served as its producer made it. The CRC does not cover the base offset and
+the leader epoch, so both can be set without computing it again. The records themselves are only
+unpacked where they are needed, such as for native consumers and for look-ups by time.
 """
 
 from __future__ import annotations
@@ -9,16 +10,15 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 
 from msgspec import Struct
 
 from woodpecker.codec.kafka_compression import CODECS, crc32c, decompress, exceeds
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.wire.errors import Error
 
-HEAD = struct.Struct(
-    ">qiibIhiqqqhii"
-)  # as BatchHead, after its offset: length, epoch, magic, CRC, ...
+# Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
+HEAD = struct.Struct(">qiibIhiqqqhii")
 _UNCOVERED = struct.Struct(">qiibI")  # what the CRC does not cover, and the CRC
 _COVERED = struct.Struct(">hiqqqhii")
 _PATCH = struct.Struct(">qii")  # base offset, length, leader epoch
@@ -33,22 +33,32 @@ RECORD_MIN_BYTES = 7
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 
 
-class BadBatch(Exception):
-    """A producer sent no record batch that can be taken; ``error`` is what it is told."""
+class Defect(Enum):
+    """Says what is wrong with a record batch."""
 
-    def __init__(self, error: Error, message: str) -> None:
+    INVALID = auto()
+    TOO_LARGE = auto()
+    WRONG_CHECKSUM = auto()
+    UNKNOWN_CODEC = auto()
+    UNKNOWN_FORMAT = auto()
+
+
+class BadBatch(Exception):
+    """Reports that a producer sent something other than one acceptable record batch."""
+
+    def __init__(self, defect: Defect, message: str) -> None:
         super().__init__(message)
-        self.error = error
+        self.defect = defect
 
 
 class BatchHead(Struct, frozen=True, kw_only=True):
-    """What the first 61 bytes say.
+    """Holds the fields of a batch's header, which takes its first 61 bytes.
 
     Attributes:
-        size: of the whole batch, in bytes.
-        newest_ms: of the records' create times; some producers leave it out, then that of the first one.
-        producer_id: -1: not idempotent.
-        sequence: of the first record.
+        size: The length of the whole batch in bytes.
+        newest_ms: The newest create time, or the first record's if the producer left it out.
+        producer_id: The id of an idempotent producer, or -1.
+        sequence: The sequence number of the first record.
     """
 
     base_offset: int
@@ -65,7 +75,7 @@ class BatchHead(Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One record; ``offset_delta``: to the base offset of its batch."""
+    """Holds one record. ``offset_delta`` counts from the base offset of its batch."""
 
     offset_delta: int
     time_ms: int
@@ -78,43 +88,43 @@ class Record:
 
 
 def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
-    """What a producer sent for one partition must be one whole batch. Raises: BadBatch."""
+    """Return the header if ``data`` is exactly one acceptable batch, or raise BadBatch."""
     if len(data) > max_bytes:
         raise BadBatch(
-            Error.MESSAGE_TOO_LARGE, f"a batch of {len(data)} bytes, {max_bytes} are taken at most"
+            Defect.TOO_LARGE, f"a batch of {len(data)} bytes, {max_bytes} are taken at most"
         )
     head = read_head(data)
     if head.size != len(data):
-        raise BadBatch(Error.INVALID_RECORD, "more or less than one record batch for a partition")
+        raise BadBatch(Defect.INVALID, "more or less than one record batch for a partition")
     if head.attributes & CONTROL:
-        raise BadBatch(Error.INVALID_RECORD, "a control batch from a producer")
+        raise BadBatch(Defect.INVALID, "a control batch from a producer")
     if head.attributes & TRANSACTIONAL:
-        raise BadBatch(Error.INVALID_RECORD, "transactions of Kafka are not supported")
+        raise BadBatch(Defect.INVALID, "transactions of Kafka are not supported")
     if head.attributes & 7 >= len(CODECS):
-        raise BadBatch(Error.UNSUPPORTED_COMPRESSION_TYPE, f"codec {head.attributes & 7}")
+        raise BadBatch(Defect.UNKNOWN_CODEC, f"codec {head.attributes & 7}")
     if head.producer_id >= 0 and (head.sequence < 0 or head.producer_epoch < 0):
-        raise BadBatch(Error.INVALID_RECORD, "a producer id without sequence or epoch")
+        raise BadBatch(Defect.INVALID, "a producer id without sequence or epoch")
     if crc32c(data[_CRC_FROM:]) != struct.unpack_from(">I", data, 17)[0]:
-        raise BadBatch(Error.CORRUPT_MESSAGE, "the checksum of a record batch is wrong")
+        raise BadBatch(Defect.WRONG_CHECKSUM, "the checksum of a record batch is wrong")
     if exceeds(head.attributes & 7, data[HEAD.size :], UNPACKED_MAX_BYTES):
         text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
-        raise BadBatch(Error.MESSAGE_TOO_LARGE, f"{text}: lower the producer's batch.size")
+        raise BadBatch(Defect.TOO_LARGE, f"{text}: lower the producer's batch.size")
     return head
 
 
 def read_head(data: memoryview | bytes) -> BatchHead:
-    """Of the batch that begins here; what follows it does not matter. Raises: BadBatch."""
+    """Parse the header at the start of ``data`` and ignore the rest. Raises: BadBatch."""
     if len(data) < HEAD.size:
-        raise BadBatch(Error.INVALID_RECORD, f"{len(data)} bytes are no record batch")
+        raise BadBatch(Defect.INVALID, f"{len(data)} bytes are no record batch")
     base, length, epoch, magic, _, attributes, last, first_ms, newest_ms, *producer, count = (
         HEAD.unpack_from(data)
     )
     if magic != MAGIC:
         text = f"records of format {magic}: send format {MAGIC}, as clients since 2017 do"
-        raise BadBatch(Error.UNSUPPORTED_FOR_MESSAGE_FORMAT, text)
+        raise BadBatch(Defect.UNKNOWN_FORMAT, text)
     size = _LENGTH_FROM + length
     if count < 1 or last != count - 1 or size < HEAD.size:
-        raise BadBatch(Error.INVALID_RECORD, f"a batch of {count} records whose last is {last}")
+        raise BadBatch(Defect.INVALID, f"a batch of {count} records whose last is {last}")
     return BatchHead(
         base_offset=base,
         size=size,
@@ -130,13 +140,13 @@ def read_head(data: memoryview | bytes) -> BatchHead:
 
 
 def head_with(base_offset: int, leader_epoch: int, data: bytes | memoryview) -> bytes:
-    """The first 16 bytes of a batch as consumers get it; the rest follows unchanged from byte 16."""
+    """Return the first 16 bytes of a batch as consumers get it. The rest is sent unchanged."""
     _, length, _ = _PATCH.unpack_from(data)
     return _PATCH.pack(base_offset, length, leader_epoch)
 
 
 def with_append_time(data: bytes, time_ms: int) -> bytes:
-    """The batch with this time for all of its records. As in Kafka, only its head changes."""
+    """Give all records of a batch this time. As in Kafka, only the header changes."""
     batch = bytearray(data)
     batch[_CRC_FROM + 1] |= APPEND_TIME
     struct.pack_into(">q", batch, _NEWEST_AT, time_ms)
@@ -148,9 +158,11 @@ def with_append_time(data: bytes, time_ms: int) -> bytes:
 
 
 def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> list[Record]:
-    """The records of one batch.
+    """Return the records of one batch.
 
-    Raises: Corrupt: damaged, more than ``max_bytes`` when unpacked, or its codec is not installed.
+    Raises:
+        Corrupt: The batch is damaged, unpacks to more than ``max_bytes``, or needs a codec that
+            is not installed.
     """
     try:
         head = read_head(batch)
@@ -206,7 +218,7 @@ def _field(data: bytes, at: int) -> tuple[bytes | None, int]:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A zigzag number and what follows it. Raises: IndexError: the data ends, or it does not."""
+    """Return a zigzag varint and the index after it. Raise IndexError if it is cut or too long."""
     byte = data[at]
     if byte < 0x80:
         return (byte >> 1) ^ -(byte & 1), at + 1
@@ -225,7 +237,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1) -> bytes:
-    """An uncompressed batch of these records, whose offsets follow one another."""
+    """Build an uncompressed batch from records with consecutive offsets."""
     first_ms = records[0].time_ms
     newest_ms = max(record.time_ms for record in records)
     covered = bytearray(

@@ -18,6 +18,7 @@ from woodpecker.codec.kafka_records import (
     unpack,
 )
 from woodpecker.errors import Corrupt
+from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.wire.errors import Error
 
 pytest.importorskip("aiokafka")
@@ -90,7 +91,7 @@ def test_offset_and_epoch_are_set_without_a_new_checksum():
 def test_what_is_no_batch_is_refused_with_its_error(data, error):
     with pytest.raises(BadBatch) as caught:
         check(memoryview(data))
-    assert caught.value.error == error
+    assert batch_error_of(caught.value) == error
 
 
 @pytest.mark.parametrize("codec", range(1, 5))

@@ -7,10 +7,17 @@ from functools import partial
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_records import BadBatch, BatchHead, check, unpack, with_append_time
+from woodpecker.codec.kafka_records import (
+    BadBatch,
+    BatchHead,
+    Defect,
+    check,
+    unpack,
+    with_append_time,
+)
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.api.login import open_partition, refusal
-from woodpecker.kafka.api.refusals import error_of
+from woodpecker.kafka.api.refusals import batch_error_of, error_of
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import (
@@ -122,26 +129,26 @@ async def _begin(context: RequestContext, one: _Begun, sent: ProducePartition) -
         )
         one.offset = partition.produce(batch, context.session.producers)
     except BadBatch as error:
-        one.error, one.message = error.error, str(error)
+        one.error, one.message = batch_error_of(error), str(error)
     except Refused as error:
         one.error, one.message = error_of(error), error.message
 
 
 def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
-    """Raises: BadBatch: a setting of the topic forbids this batch."""
+    """Raise BadBatch or Refused if a setting of the topic forbids this batch."""
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
-        raise BadBatch(Error.MESSAGE_TOO_LARGE, text)
+        raise BadBatch(Defect.TOO_LARGE, text)
     if rules.before_max_ms is None or rules.has_append_time:
         return
     try:
         records = unpack(data)  # the head does not state the oldest time
     except Corrupt as error:
-        raise BadBatch(Error.INVALID_RECORD, str(error)) from error
+        raise BadBatch(Defect.INVALID, str(error)) from error
     oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
     if any(NO_TIME != record.time_ms < oldest_ms for record in records):
         text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
-        raise BadBatch(Error.INVALID_TIMESTAMP, text)
+        raise Refused(Reason.BAD_TIME, text)
 
 
 async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partition:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.codec.kafka_records import BadBatch, Defect
 from woodpecker.kafka.ports import Reason, Refused
 from woodpecker.kafka.wire.errors import Error
 
@@ -36,6 +37,18 @@ _IN_GROUPS = {
     Reason.LATER: Error.COORDINATOR_NOT_AVAILABLE,
     Reason.UNKNOWN: Error.COORDINATOR_NOT_AVAILABLE,
 }
+_DEFECTS = {
+    Defect.INVALID: Error.INVALID_RECORD,
+    Defect.TOO_LARGE: Error.MESSAGE_TOO_LARGE,
+    Defect.WRONG_CHECKSUM: Error.CORRUPT_MESSAGE,
+    Defect.UNKNOWN_CODEC: Error.UNSUPPORTED_COMPRESSION_TYPE,
+    Defect.UNKNOWN_FORMAT: Error.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+}
+
+
+def batch_error_of(bad: BadBatch) -> Error:
+    """Return the error code for a record batch that failed validation."""
+    return _DEFECTS[bad.defect]
 
 
 def error_of(refused: Refused) -> Error:
