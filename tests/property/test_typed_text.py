@@ -10,13 +10,13 @@ from datetime import UTC, datetime
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from woodpecker.cli.channel.message_output import end_of, start_of
+from woodpecker.app.positions import end_of, start_of
+from woodpecker.app.times import moment_of
 from woodpecker.cli.channel.records import line_of, message_from_json
 from woodpecker.cli.common.commands import arguments_last
+from woodpecker.cli.common.entry_records import as_object, entry_from_json
 from woodpecker.cli.common.templates import templated, time_bytes
-from woodpecker.cli.common.times import moment_of
 from woodpecker.cli.log import positions
-from woodpecker.cli.log.records import as_object, entry_from_json
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.core.text import setting_of, visible
 from woodpecker.errors import InvalidRequest

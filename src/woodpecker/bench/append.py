@@ -9,7 +9,6 @@ from functools import partial
 
 from woodpecker.bench import loads
 from woodpecker.bench.figures import Slice, rate_figures
-from woodpecker.bench.machine import forget_peak, peak_rss_mb
 from woodpecker.bench.nodes import NodesMeter
 from woodpecker.bench.pairs import Measure, Pairs, Plan, measure
 from woodpecker.bench.payloads import Payloads
@@ -19,6 +18,7 @@ from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.client.client import Client
 from woodpecker.client.writer import LogWriter
+from woodpecker.host.machine import forget_peak, peak_rss_mb
 
 SIZES = (100, 1024, 16_384, 1 << 20)
 IN_FLIGHT = (1, 8, 64, 1000)

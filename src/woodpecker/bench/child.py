@@ -9,11 +9,11 @@ from pathlib import Path
 
 from woodpecker.app.client import connect
 from woodpecker.bench import sink
-from woodpecker.bench.machine import now
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import METADATA
 from woodpecker.client.client import Client
 from woodpecker.errors import Overloaded
+from woodpecker.host.machine import now
 
 
 def _connect(url: str) -> Client:

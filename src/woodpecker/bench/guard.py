@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, pair_ratio
-from woodpecker.bench.machine import cpu_seconds, now
 from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.report import Row
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, open_target
+from woodpecker.host.machine import cpu_seconds, now
 
 COLLAPSE, WARNING = 0.5, 0.8  # parts of the baseline
 MORE_TRIES = 2

@@ -18,7 +18,6 @@ from typing import Any
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice, pair_ratio, rate_figures
-from woodpecker.bench.machine import cpu_seconds, cpu_seconds_of, now
 from woodpecker.bench.pairs import Measure, Plan, in_turn
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers.base import PeerLog, client_library
@@ -29,6 +28,7 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import cpu_seconds, cpu_seconds_of, now
 
 OURS, CACHED, FORCED = "Woodpecker", "Kafka, page cache", "Kafka, synced"
 BATCH, AT_ONCE = 1024, 4

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any, Protocol
 
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import cpu_seconds, now
 from woodpecker.bench.payloads import Payloads
 from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
+from woodpecker.host.machine import cpu_seconds, now
 
 BATCH_BYTES = 1 << 20
 BATCH_ENTRIES = 10_000

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import cpu_seconds_of, now
 from woodpecker.bench.pairs import Measure
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.target import Target
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
+from woodpecker.host.machine import cpu_seconds_of, now
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic

@@ -6,10 +6,10 @@ import asyncio
 import os
 
 from woodpecker.app.streaming import make_dialer
-from woodpecker.bench.machine import cpu_seconds_of, now, rss_mb
 from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import Service
 from woodpecker.errors import Unavailable
+from woodpecker.host.machine import cpu_seconds_of, now, rss_mb
 from woodpecker.rpc.credentials import make_access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.frames import DiscoverHello, MapChange

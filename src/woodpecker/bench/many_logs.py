@@ -10,13 +10,13 @@ from functools import partial
 
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import latency_figures
-from woodpecker.bench.machine import cpu_seconds, now, open_descriptors, rss_mb
 from woodpecker.bench.nodes import Nodes
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.client.client import Client
 from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
+from woodpecker.host.machine import cpu_seconds, now, open_descriptors, rss_mb
 
 AT_ONCE = 16
 IDLE_S = 5.0

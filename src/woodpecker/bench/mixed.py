@@ -11,7 +11,6 @@ from typing import Any
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, limits_of, size_text
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures, total
-from woodpecker.bench.machine import forget_peak, now, peak_rss_mb
 from woodpecker.bench.nodes import NodesMeter
 from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.payloads import Payloads
@@ -20,6 +19,7 @@ from woodpecker.bench.target import Target
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.client.writer import LogWriter
+from woodpecker.host.machine import forget_peak, now, peak_rss_mb
 
 BATCH_BYTES = 1 << 20
 LOOK_S = 0.01

@@ -10,13 +10,6 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from woodpecker.bench.machine import (
-    cpu_seconds_of,
-    forget_peak,
-    open_descriptors,
-    peak_rss_mb,
-    rss_mb,
-)
 from woodpecker.bench.processes import (
     HOST,
     TAIL_BYTES,
@@ -27,6 +20,13 @@ from woodpecker.bench.processes import (
 )
 from woodpecker.errors import Unavailable
 from woodpecker.host.direct_http import open_directly
+from woodpecker.host.machine import (
+    cpu_seconds_of,
+    forget_peak,
+    open_descriptors,
+    peak_rss_mb,
+    rss_mb,
+)
 
 START_TIMEOUT_S, ASK_TIMEOUT_S = 60.0, 5.0
 

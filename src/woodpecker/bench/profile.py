@@ -21,7 +21,6 @@ from woodpecker.bench import loads, stream
 from woodpecker.bench.append import Say
 from woodpecker.bench.lone_entries import lone_entries
 from woodpecker.bench.lone_requests import lone_requests
-from woodpecker.bench.machine import user_and_kernel_seconds
 from woodpecker.bench.pairs import WARM_UP_S, Measure
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers.base import NotHere, find_program
@@ -29,6 +28,7 @@ from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import service
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.machine import user_and_kernel_seconds
 
 SAMPLES_S, SHOWN = 300, 4
 SPY_TIMEOUT_S = 60

@@ -15,7 +15,7 @@ from itertools import product
 from pathlib import Path
 
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import cpu_seconds, now
+from woodpecker.host.machine import cpu_seconds, now
 
 BLOCK_SIZES = (1 << 20, 4 << 20, 8 << 20)
 SMALL_BYTES = 4096

@@ -10,7 +10,7 @@ from typing import Any
 import obstore
 
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import cpu_seconds, now
+from woodpecker.host.machine import cpu_seconds, now
 from woodpecker.storage import cloud_config
 from woodpecker.storage.url import StoreSettings
 

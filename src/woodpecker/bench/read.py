@@ -8,7 +8,6 @@ from pathlib import Path
 
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import cpu_seconds, forget_peak, now, peak_rss_mb
 from woodpecker.bench.pairs import Pairs, Plan, measure
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.raw_file import forget_cache, read_files
@@ -18,6 +17,7 @@ from woodpecker.client.background import BackgroundWorker
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import cpu_seconds, forget_peak, now, peak_rss_mb
 
 SIZES = (100, 1024, 16_384, 1 << 20)
 WAYS = ("batches", "payloads", "entries")

@@ -7,12 +7,12 @@ from pathlib import Path
 from statistics import median
 
 from woodpecker.bench.append import Say, size_text
-from woodpecker.bench.machine import now
 from woodpecker.bench.processes import child
 from woodpecker.bench.raw_file import forget_cache, read_files
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import Corrupt
+from woodpecker.host.machine import now
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,6 @@ from typing import Any
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures
-from woodpecker.bench.machine import now
 from woodpecker.bench.many_channels import many_channels
 from woodpecker.bench.pairs import Measure, Plan, in_turn
 from woodpecker.bench.payloads import Payloads
@@ -31,6 +30,7 @@ from woodpecker.bench.stream_systems import (
 )
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import now
 
 RATES = (1_000.0, 10_000.0, 50_000.0)
 BATCH_MESSAGES, BATCHES_AT_ONCE = 1024, 4

@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 
 from woodpecker.bench import append, loads, many_logs, mixed, read, reopen, tail
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.machine import now
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.payloads import Payloads, make_pool
 from woodpecker.bench.raw_file import RawFile, read_files
@@ -19,6 +18,7 @@ from woodpecker.bench.raw_object import repeated
 from woodpecker.bench.target import make_target, open_target
 from woodpecker.cli.main import app
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import now
 
 SHORT = Plan(pairs=2, seconds=0.02)
 

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from woodpecker.cli.common.cutting import JsonLines, Lines, Pieces, make_cutter
+from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.cli.common.formats import Format
-from woodpecker.cli.log.records import entry_from_json
 from woodpecker.client.entry import Entry
 from woodpecker.errors import InvalidRequest
 

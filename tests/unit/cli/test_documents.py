@@ -14,7 +14,7 @@ from tests.unit.core.test_text import ENCODINGS, ENDS
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import JsonLines
 from woodpecker.cli.common.documents import DEEPEST, Documents, decode
-from woodpecker.cli.log.records import entry_from_json
+from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.errors import InvalidRequest
 
 WANTED = [{"payload": "a\n[{", "headers": {"id": "7"}}, {"payload": "grün"}, {"payload": ""}]

@@ -9,9 +9,9 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.cluster import stream_nodes
-from woodpecker.cli.cluster.assignments import node_state
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.core.node_state import node_state
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -43,8 +43,10 @@ def test_one_that_has_left_is_forgotten(cli: Cli) -> None:
 
 def test_one_that_was_killed_goes_by_the_word_of_cluster_status(cli: Cli) -> None:
     _register(cli.store, "s1", is_up=True)
-    assert [node["state"] for node in cli.json("node", "list")] == [node_state(False, False, False)]
-    assert node_state(True, False, False) == "active"
+    assert [node["state"] for node in cli.json("node", "list")] == [
+        node_state(is_alive=False, draining=False, frozen=False)
+    ]
+    assert node_state(is_alive=True, draining=False, frozen=False) == "active"
 
 
 def test_what_was_given_up_is_not_held() -> None:

@@ -14,8 +14,8 @@ from tests.unit.cli.kit import Cli
 from tests.unit.streaming.client.kit import serving
 from typer.testing import CliRunner
 
+from woodpecker.app.positions import end_of, start_of
 from woodpecker.app.streaming import service_addresses
-from woodpecker.cli.channel.message_output import end_of, start_of
 from woodpecker.cli.channel.produce import Form
 from woodpecker.cli.channel.records import as_object, key_in, line_of, message_from_json
 from woodpecker.cli.channel.sender import Request, in_transaction

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from tests.unit.cli.kit import Cli
 
-from woodpecker.cli.channel.message_output import start_of
-from woodpecker.cli.common.times import moment_of
+from woodpecker.app.positions import start_of
+from woodpecker.app.times import moment_of
 from woodpecker.errors import InvalidRequest
 
 NOW = datetime.fromisoformat("2026-12-18T12:00:00+00:00")

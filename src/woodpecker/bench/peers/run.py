@@ -12,7 +12,6 @@ from pathlib import Path
 from woodpecker.bench import loads
 from woodpecker.bench.append import Limits, Say, limits_of, size_text
 from woodpecker.bench.figures import Slice, rate_figures
-from woodpecker.bench.machine import cpu_seconds_of
 from woodpecker.bench.pairs import Measure, Pairs, Plan, in_turn
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers import kafka, nats, pulsar, redis, sqlite
@@ -20,6 +19,7 @@ from woodpecker.bench.peers.base import NotHere, Peer, PeerPlace, Starter
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import cpu_seconds_of
 
 PEERS: Mapping[str, Starter] = {
     "nats": nats.started,

@@ -20,7 +20,7 @@ from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import AdminClient
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.channel import Channel as ClientChannel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.requests import Channel, CursorState

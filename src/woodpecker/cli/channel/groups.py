@@ -82,6 +82,8 @@ def reset(
     kafka: Brokers = None,
 ) -> None:
     """Let a group go on from POSITION in a topic. Stop its consumers first."""
+    from woodpecker.app.positions import partition_of, place_of
+
     session: Session = ctx.obj
     session.writable()
     name, partition = partition_of(topic)
@@ -122,30 +124,6 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
         print_json({"group": group, "deleted": True})
     else:
         print(f"group {one_line(group)} is deleted")
-
-
-def partition_of(text: str) -> tuple[str, int | None]:
-    """Topic and partition of ``TOPIC:PARTITION``; any other text is a topic with all its partitions."""
-    name, _, number = text.rpartition(":")
-    return (name, int(number)) if name and number.isascii() and number.isdigit() else (text, None)
-
-
-def place_of(text: str) -> tuple[int | None, int | None]:
-    """A time as Kafka has them, or an offset. Raises: InvalidRequest."""
-    from woodpecker.cli.common.times import HINT, moment_of
-    from woodpecker.errors import InvalidRequest
-    from woodpecker.kafka.group_admin import EARLIEST, LATEST
-
-    if text in ("earliest", "latest"):
-        return (EARLIEST if text == "earliest" else LATEST), None
-    if text.isascii() and text.isdigit():
-        return None, int(text)
-    moment = moment_of(text)
-    if moment is None:
-        raise InvalidRequest(f"POSITION {text!r}: use earliest, latest, an offset, or {HINT}")
-    time_ms = round(moment.timestamp() * 1000)
-    # Kafka gives negative times other meanings, and nothing is older than 1970.
-    return (time_ms if time_ms > 0 else EARLIEST), None
 
 
 def _with_admin(

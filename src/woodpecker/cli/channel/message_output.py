@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime
 from typing import BinaryIO
 
+from woodpecker.app.positions import end_of, start_of
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.templates import templated, time_bytes
-from woodpecker.cli.common.times import HINT, moment_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.messages import Message, Tick
-from woodpecker.streaming.core.values import ANYTHING, Position, Where
-
-_PLACE = re.compile(r"(\d{1,19})(?:\.(\d{1,9}))?\Z", re.ASCII)
-_TICK = re.compile(r"tick:(\d{1,19})\Z", re.ASCII)
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.values import ANYTHING, Where
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,36 +90,6 @@ async def copy_subscribed(
             count += 1
             if count == request.limit:
                 return
-
-
-Place = int | datetime | Tick | Position
-
-
-def start_of(text: str, flag: str = "--from") -> str | Place:
-    """Earliest, latest, or a place. Raises: InvalidRequest; ``flag`` is named."""
-    return text if text in {"earliest", "latest"} else _place_of(text, flag, "earliest, latest")
-
-
-def end_of(text: str | None) -> str | Place | None:
-    """Of ``--to``, if given: tail, or a place. Raises: InvalidRequest."""
-    if text is None or text in ("tail", "latest"):
-        return text and "tail"
-    return _place_of(text, "--to", "tail")
-
-
-def _place_of(text: str, flag: str, words: str) -> Place:
-    """A seq, seq.index, a time, tick:T."""
-    place = _PLACE.match(text)
-    if place is not None:
-        seq, index = place.groups()
-        return int(seq) if index is None else Position(int(seq), int(index))
-    tick = _TICK.match(text)
-    if tick is not None:
-        return Tick(tick[1])
-    moment = moment_of(text)
-    if moment is None:
-        raise InvalidRequest(f"{flag} {text!r}: use {words}, a seq, seq.index, tick:T, or {HINT}")
-    return moment
 
 
 FIELDS: dict[str, Callable[[Message], bytes]] = {

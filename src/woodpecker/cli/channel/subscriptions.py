@@ -115,7 +115,7 @@ def reset(
     session.writable()
 
     async def work(client: StreamingClient) -> Position:
-        from woodpecker.cli.channel.message_output import start_of
+        from woodpecker.app.positions import start_of
 
         channel = await client.open_channel(name)
         return await channel.reset_subscription(cursor, start_of(position, "POSITION"))

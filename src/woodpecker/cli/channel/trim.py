@@ -44,7 +44,7 @@ def trim(
 
     The disk has room again when all channels of that log have dropped what is as old.
     """
-    from woodpecker.cli.channel.message_output import start_of
+    from woodpecker.app.positions import start_of
 
     session: Session = ctx.obj
     if not dry_run:

@@ -12,9 +12,10 @@ from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
+from woodpecker.streaming.core.node_state import node_state
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import AdminClient
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
 Pchannel = Annotated[str, typer.Argument(metavar="PCHANNEL", help="see `assignment list`")]
@@ -71,7 +72,7 @@ def status(ctx: typer.Context) -> None:
     print_table(
         ("node", "state", "pchannels", "address", "zone", "version", "waits for"),
         [
-            (n.node, node_state(n.is_alive, n.draining, n.frozen), len(n.pchannels), n.address,
+            (n.node, node_state(is_alive=n.is_alive, draining=n.draining, frozen=n.frozen), len(n.pchannels), n.address,
              n.zone, n.version, n.waits_for)
             for n in state.nodes
         ],
@@ -80,12 +81,6 @@ def status(ctx: typer.Context) -> None:
     if waiting:
         print()
         _print_assignments(waiting)
-
-
-def node_state(is_alive: bool, draining: bool, frozen: bool) -> str:
-    """In words."""
-    words = ["gone" * (not is_alive), "draining" * draining, "frozen" * frozen]
-    return ", ".join(word for word in words if word) or "active"
 
 
 def list_assignments(ctx: typer.Context) -> None:

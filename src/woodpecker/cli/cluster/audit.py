@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.app.times import HINT, moment_of
 from woodpecker.cli.common.output import print_json, time_text
 from woodpecker.cli.common.session import Session
-from woodpecker.cli.common.times import HINT, moment_of
 from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
 

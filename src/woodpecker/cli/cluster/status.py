@@ -22,11 +22,11 @@ from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.client.client import Client
     from woodpecker.core.manifest import Segment
     from woodpecker.core.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.requests import ClusterState
 

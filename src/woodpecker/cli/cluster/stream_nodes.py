@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
-from woodpecker.cli.cluster.assignments import node_state
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
+from woodpecker.streaming.core.node_state import node_state
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
-    from woodpecker.cli.common.stream_session import AdminClient
     from woodpecker.client.client import Client
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
     from woodpecker.streaming.ports import Dialer
@@ -87,7 +87,7 @@ async def _facts(record: NodeRecord, dialer: Dialer | None) -> dict[str, Any]:
     return {
         "node": record.node,
         "role": ROLE,
-        "state": node_state(not is_gone, record.draining, record.frozen),
+        "state": node_state(is_alive=not is_gone, draining=record.draining, frozen=record.frozen),
         "up": record.is_up,
         "answers": answers,
         "address": record.address,

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from woodpecker.cli.common.documents import Document, Documents
+from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.cli.common.formats import Format
 from woodpecker.cli.common.times import meant_unit
-from woodpecker.cli.log.records import entry_from_json
 from woodpecker.client.entry import Entry
 from woodpecker.core.ids import MAX_PAYLOAD_BYTES
 from woodpecker.errors import InvalidRequest

@@ -126,7 +126,7 @@ class Session:
         for_channels: str = "channel describe",
     ) -> T:
         """Run ``work`` with an existing log; ``for_channels``: see ``opening.open_log``."""
-        from woodpecker.cli.log.opening import open_log
+        from woodpecker.cli.common.opening import open_log
 
         async def main(client: Client) -> T:
             return await work(await open_log(client, name, for_channels))

@@ -13,14 +13,11 @@ from woodpecker.cli.common.session import Session, run
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.rpc.credentials import Access
-    from woodpecker.runtime.runtime import Runtime
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.routing import Routing
-    from woodpecker.streaming.ports import Dialer
-    from woodpecker.streaming.requests import Channel, Request
 
 T = TypeVar("T")
-Reply = TypeVar("Reply")
 
 ASK_TIMEOUT_S = 30.0
 QUIET_MS = 1_500.0  # a wait that is shorter is not worth a word
@@ -81,7 +78,9 @@ async def work_with_admin(
     runtime = SystemRuntime()
     dialer = make_dialer(runtime, access)
     try:
-        admin = AdminClient(dialer, addresses, runtime)
+        from woodpecker.streaming.client.admin import AdminClient
+
+        admin = AdminClient(dialer, addresses, runtime, ASK_TIMEOUT_S)
         try:
             return await _telling(work(admin), admin.routing, is_named=is_named)
         finally:
@@ -130,57 +129,6 @@ async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T
         raise Unavailable(f"{routing.trouble}{ADVICE}") from None
     finally:
         telling.cancel()
-
-
-class AdminClient:
-    """Asks what users of channels need not ask."""
-
-    def __init__(self, dialer: Dialer, addresses: list[str], runtime: Runtime) -> None:
-        from woodpecker.streaming.client.environment import Environment
-        from woodpecker.streaming.client.routing import Routing
-        from woodpecker.streaming.settings import DEFAULTS
-
-        self._env = Environment(
-            runtime=runtime,
-            dialer=dialer,
-            routing=Routing(runtime, dialer, addresses, "command"),
-            settings=DEFAULTS,
-            timeout_ms=int(ASK_TIMEOUT_S * 1000),
-            name="command",
-        )
-        self._env.routing.start()
-
-    @property
-    def routing(self) -> Routing:
-        """Whom it asks, and what keeps them from an answer."""
-        return self._env.routing
-
-    async def close(self) -> None:
-        """Stop following the map."""
-        await self._env.routing.close()
-
-    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
-        """Ask the coordinator. Raises: as ``client.calls.ask_coordinator``."""
-        from woodpecker.streaming.client.calls import ask_coordinator
-
-        return await ask_coordinator(self._env, request, what, changes=changes)
-
-    async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
-        """Ask whoever owns a pchannel. Raises: as ``client.calls.ask_owner``."""
-        from woodpecker.streaming.client.calls import ask_owner
-
-        return await ask_owner(self._env, pchannel, request, what)
-
-    async def channel(self, name: str) -> Channel:
-        """What is known of a channel. Raises: NotFound."""
-        from woodpecker.errors import NotFound
-        from woodpecker.streaming.requests import Locate
-
-        found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
-        for info in found.channels:
-            if info.name == name:
-                return info
-        raise NotFound(f"there is no channel {name!r}: see `woodpecker channel list`")
 
 
 async def way_to_service(session: Session) -> tuple[list[str], Access]:

@@ -340,8 +340,8 @@ def guard(
 ) -> None:
     """Has something become much slower? Ratios beside a baseline; exit code 1: one has fallen below half."""
     from woodpecker.bench import guard as bench
-    from woodpecker.bench.machine import interpreter_build, load_average
     from woodpecker.bench.report import Report, from_json, to_json
+    from woodpecker.host.machine import interpreter_build, load_average
 
     metadata_for(ctx)
     load = load_average()

@@ -153,11 +153,11 @@ def _loop_factory(run: Run) -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 async def _report(run: Run, work: Work) -> Report:
-    from woodpecker.bench.machine import interpreter_build, load_average
     from woodpecker.bench.report import Report
     from woodpecker.bench.requests import priced
     from woodpecker.bench.servers import Place, started
     from woodpecker.bench.target import open_target
+    from woodpecker.host.machine import interpreter_build, load_average
 
     session: Session = run.ctx.obj
     session.writable()

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from woodpecker.cli.common.cutting import NO_EOL
+from woodpecker.cli.common.entry_records import lines_of
 from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.templates import templated, time_bytes
-from woodpecker.cli.log.opening import open_log
 from woodpecker.cli.log.positions import end_of, start_of
-from woodpecker.cli.log.records import lines_of
 from woodpecker.client.batch import Batch
 from woodpecker.client.client import Client
 from woodpecker.client.entry import Entry

@@ -49,7 +49,7 @@ def export(
     session: Session = ctx.obj
 
     async def work(client: Client) -> ExportReport:
-        from woodpecker.cli.log.opening import open_log
+        from woodpecker.cli.common.opening import open_log
 
         return await (await open_log(client, name, "channel describe")).export(str(file))
 

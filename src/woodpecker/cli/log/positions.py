@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import datetime
 
-from woodpecker.cli.common.times import HINT, moment_of
+from woodpecker.app.times import HINT, moment_of
 from woodpecker.client.client import Client
 from woodpecker.client.cursor import find_cursor
 from woodpecker.client.environment import Environment

@@ -8,8 +8,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from woodpecker.cli.channel.groups import partition_of, place_of
-from woodpecker.cli.channel.message_output import start_of
+from woodpecker.app.positions import partition_of, place_of, start_of
 from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.server.console.answers import Change

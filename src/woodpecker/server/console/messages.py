@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from woodpecker.cli.channel.message_output import start_of
+from woodpecker.app.positions import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing

@@ -8,7 +8,6 @@ from contextlib import suppress
 from prometheus_client import CollectorRegistry
 
 from woodpecker import __version__
-from woodpecker.cli.cluster.assignments import node_state
 from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
@@ -19,6 +18,7 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
 from woodpecker.server.console.backend import Backend
+from woodpecker.streaming.core.node_state import node_state
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 RECORDS_MS = 10_000.0
@@ -115,7 +115,7 @@ def _member(node: NodeInfo, pchannels: Sequence[PchannelInfo]) -> answers.Member
     mine = [each.status for each in pchannels if each.node == node.node and each.status is not None]
     return answers.Member(
         name=node.node,
-        state=node_state(node.is_alive, node.draining, node.frozen),
+        state=node_state(is_alive=node.is_alive, draining=node.draining, frozen=node.frozen),
         address=node.address,
         zone=node.zone,
         version=node.version,

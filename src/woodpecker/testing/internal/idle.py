@@ -19,9 +19,9 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from woodpecker.bench.machine import cpu_seconds_of, rss_mb
 from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.host.direct_http import open_directly
+from woodpecker.host.machine import cpu_seconds_of, rss_mb
 from woodpecker.testing.internal.faults.arena import say
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.logstore import LogStoreNode

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import runpy
 import sys
 
 from woodpecker.testing.internal.faults.mutants import NODE_MUTANTS
@@ -17,10 +18,8 @@ def program(mutant: str) -> tuple[str, ...]:
 
 def main() -> None:
     """Plant it, then be ``woodpecker``."""
-    from woodpecker.cli.main import main as woodpecker
-
     NODE_MUTANTS[sys.argv.pop(1)]()
-    woodpecker()
+    runpy.run_module("woodpecker", run_name="__main__")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,39 @@
+"""Reads moments as people type them: ``-5m``, ``1h``, ``2026-12-18`` or ``2026-12-18T10:00Z``."""
+
+from __future__ import annotations
+
+import re
+import sys
+from datetime import datetime, timedelta
+
+from woodpecker.core.amounts import seconds_in
+from woodpecker.runtime.runtime import SystemRuntime
+
+HINT = "a time as 2026-01-31T12:00:00Z, 2026-01-31 or 1h (an hour ago)"
+
+_DIGITS = re.compile(r"[\d.]*\Z")
+
+
+def moment_of(text: str, now: datetime | None = None) -> datetime | None:
+    """The moment that ``text`` names; None: it names none.
+
+    Without a zone it is local time, which is told on stderr. A span is so long before ``now``.
+    """
+    seconds = seconds_in(text.removeprefix("-"))
+    if seconds is not None:
+        now = now or datetime.fromtimestamp(SystemRuntime().now_us() / 1e6).astimezone()
+        try:
+            return now - timedelta(seconds=seconds)
+        except OverflowError:
+            return None
+    if _DIGITS.match(text):
+        return None  # a seq, or a place in a channel, that is too long for one
+    try:
+        moment = datetime.fromisoformat(text)
+        if moment.tzinfo is not None:
+            return moment
+        moment = moment.astimezone()
+    except (ValueError, OverflowError):
+        return None
+    sys.stderr.write(f"woodpecker: {text} is taken for local time: {moment.isoformat()}\n")
+    return moment

@@ -1,0 +1,58 @@
+"""The client for operators, which asks what users of channels have no need to ask."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from woodpecker.errors import NotFound
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.routing import Routing
+from woodpecker.streaming.ports import Dialer
+from woodpecker.streaming.requests import Channel, Locate, Request
+from woodpecker.streaming.settings import DEFAULTS
+
+Reply = TypeVar("Reply")
+
+
+class AdminClient:
+    """Sends an operator's requests to the coordinator and to the leaders of pchannels."""
+
+    def __init__(
+        self, dialer: Dialer, addresses: list[str], runtime: Runtime, timeout_s: float = 30.0
+    ) -> None:
+        self._env = Environment(
+            runtime=runtime,
+            dialer=dialer,
+            routing=Routing(runtime, dialer, addresses, "command"),
+            settings=DEFAULTS,
+            timeout_ms=int(timeout_s * 1000),
+            name="command",
+        )
+        self._env.routing.start()
+
+    @property
+    def routing(self) -> Routing:
+        """Whom it asks, and what keeps them from an answer."""
+        return self._env.routing
+
+    async def close(self) -> None:
+        """Stop following the map."""
+        await self._env.routing.close()
+
+    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+        """Ask the coordinator. Raises: as ``client.calls.ask_coordinator``."""
+        return await ask_coordinator(self._env, request, what, changes=changes)
+
+    async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
+        """Ask whoever owns a pchannel. Raises: as ``client.calls.ask_owner``."""
+        return await ask_owner(self._env, pchannel, request, what)
+
+    async def channel(self, name: str) -> Channel:
+        """What is known of a channel. Raises: NotFound."""
+        found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
+        for info in found.channels:
+            if info.name == name:
+                return info
+        raise NotFound(f"there is no channel {name!r}: see `woodpecker channel list`")
