@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import re
 import subprocess
 
 import pytest
@@ -18,6 +19,8 @@ from tests.kafka.test_cluster import start_for_kafka
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
 BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
 PAUSE_S = 3
+ATTEMPTS = 4
+CUT_OFF = re.compile("unable to join group session: (unable to dial|EOF)")
 
 
 async def kill(cluster, number):
@@ -38,13 +41,11 @@ async def drain(cluster, number):
     await cluster.shell("node", "cancel-drain", name)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("strike", [kill, move, drain])
-async def test_groups_of_franz_go(strike, tmp_path):
-    program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
+async def run_under_strikes(program, strike, directory):
+    """Runs the tests once, on a new cluster. Returns their exit code and output."""
+    directory.mkdir()
     argv = [program, "-test.v", "-test.run", "^TestGroupETL$", "-test.timeout", "2m"]
-    cluster, output = Cluster(tmp_path), tmp_path / "kgo.log"
+    cluster, output = Cluster(directory), directory / "kgo.log"
     try:
         seeds = ",".join(await start_for_kafka(cluster))
         env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": "50000"}
@@ -65,7 +66,29 @@ async def test_groups_of_franz_go(strike, tmp_path):
     finally:
         await asyncio.gather(*(member.stop() for member in cluster.members))
     said = [line.strip() for line in output.read_text().splitlines() if not line.startswith("[")]
-    assert running.returncode == 0, "\n".join(said[:50])
     assert strikes
+    return running.returncode, said
+
+
+def was_cut_off(said):
+    """Whether the first complaint is that a kill broke a connection while a member joined.
+
+    franz-go does not retry OffsetFetch then. It reports the error and joins again, but its tests
+    stop at any error, so such a run shows nothing about the broker.
+    """
+    complaints = (line for line in said if line.startswith("testConsumer sendErr"))
+    return CUT_OFF.search(next(complaints, "")) is not None
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("strike", [kill, move, drain])
+async def test_groups_of_franz_go(strike, tmp_path):
+    program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
+    for attempt in range(ATTEMPTS):
+        code, said = await run_under_strikes(program, strike, tmp_path / str(attempt))
+        if strike is not kill or not was_cut_off(said):
+            break
+    assert code == 0, "\n".join(said[:50])
     for balancer in BALANCERS:
         assert any(line.startswith(f"--- PASS: TestGroupETL/{balancer} ") for line in said)
