@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+FIRST_MS = 20.0
+LIMIT_MS = 2_000.0
+
 
 def delay_ms(
-    attempt: int, chance: float, *, first_ms: float = 20.0, limit_ms: float = 2_000.0
+    attempt: int, chance: float, *, first_ms: float = FIRST_MS, limit_ms: float = LIMIT_MS
 ) -> float:
     """Exponential delay with full jitter in its upper half.
 
