@@ -28,6 +28,7 @@ from woodpecker.core.retention import has_unsealed, has_work
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.base import Lease
 from woodpecker.observability.names import Counter, Event
+from woodpecker.runtime.tasks import cancel_and_wait
 
 TICK_MS = 60_000.0
 SWEEP_MS = 6 * 3_600_000.0
@@ -105,10 +106,7 @@ class BackgroundWorker:
 
     async def stop(self) -> None:
         """End at once; what was begun is finished by whoever comes next."""
-        tasks = [task for task in (self._loop, *self._running.values()) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(self._loop, *self._running.values())
         self._loop = None
         self._running.clear()
         if self._lease is not None:

@@ -16,6 +16,7 @@ from woodpecker.codec.holds import encode_holders, holders_of
 from woodpecker.codec.records import Cursor
 from woodpecker.core import holds
 from woodpecker.errors import AlreadyExists, WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 
 PATIENCE_S = 10.0
 
@@ -47,9 +48,7 @@ async def holding(env: Environment, name: str, log_id: str) -> AsyncIterator[Non
         renewing = env.runtime.spawn(hold.keep_renewing(), f"hold on log {name}")
         yield
     finally:
-        if renewing is not None:
-            renewing.cancel()
-            await asyncio.gather(renewing, return_exceptions=True)
+        await cancel_and_wait(renewing)
         await hold.release()
 
 

@@ -6,6 +6,7 @@ import asyncio
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import BlockSource
 
 FIRST_LOOK_MS = 1_000.0  # the manifest is read again at least this often,
@@ -94,6 +95,4 @@ class TailWait:
 
     async def _stop_watching(self) -> None:
         watches, self._watches = self._watches, []
-        for watch in watches:
-            watch.cancel()
-        await asyncio.gather(*watches, return_exceptions=True)
+        await cancel_and_wait(*watches)

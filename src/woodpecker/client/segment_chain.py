@@ -22,6 +22,7 @@ from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, should_prepare
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
+from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
 from woodpecker.segments.prefetch import closing
 
@@ -348,9 +349,7 @@ class SegmentChain:
             if self._open is not None:
                 at, self._open, self.current = self._open, None, None
                 await at.writer.abandon()
-            if self._owner_read is not None:
-                self._owner_read.cancel()
-                await asyncio.gather(self._owner_read, return_exceptions=True)
+            await cancel_and_wait(self._owner_read)
 
     async def _finish(self, at: _Open) -> End | None:
         """Nobody can append to the segment any more; None: it has no block."""
@@ -423,7 +422,7 @@ class SegmentChain:
             await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
         if self._owner_read is under_way:
             self._owner_read = self._env.runtime.spawn(self._owns(), "still_owner")
-            self._owner_read.add_done_callback(_look_at_error)
+            self._owner_read.add_done_callback(mark_error_seen)
         assert self._owner_read is not None
         return await asyncio.shield(self._owner_read)
 
@@ -453,9 +452,3 @@ class SegmentChain:
                 if segment.id == segment_id:
                     return segment
         return None
-
-
-def _look_at_error(task: asyncio.Task[bool]) -> None:
-    """Those who asked may have given up since: then nobody else takes it."""
-    if not task.cancelled():
-        task.exception()

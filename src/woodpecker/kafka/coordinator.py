@@ -31,6 +31,7 @@ from woodpecker.kafka.groups.values import (
 from woodpecker.kafka.ports import GroupLog, Groups, Reason, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet
 
 FIRST_WAIT_MS = 3000
 SWEEP_COUNT = 1000
@@ -170,7 +171,7 @@ class Coordinator:
         self._groups = groups
         self._first_wait_ms = first_wait_ms
         self._homes: dict[GroupLog, dict[str, RunningGroup]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet(runtime)
         self._sweep_at = SWEEP_COUNT
         self._unwatch: Callable[[], None] = lambda: None
 
@@ -218,9 +219,7 @@ class Coordinator:
         for name, known in home.groups.items():
             if known.generation is not None and known.generation.members:
                 self.find(name)
-        task = self._runtime.spawn(self._until_ended(home), "kafka groups' home")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.spawn(self._until_ended(home), "kafka groups' home")
 
     async def _until_ended(self, home: GroupLog) -> None:
         await home.ended()

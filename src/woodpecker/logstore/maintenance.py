@@ -41,6 +41,7 @@ from woodpecker.logstore.objects import ObjectDesk
 from woodpecker.logstore.schedule import Schedule
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.names import Counter, Event
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.base import Nodes
 
 LOOKS = 8  # manifests read at the same time
@@ -117,11 +118,7 @@ class NodeKeeper:
 
     async def stop(self) -> None:
         """End at once; what was begun is finished by another member, or after the next start."""
-        tasks = [self._task, *self._looking.values(), *self._working.values()]
-        running = [task for task in tasks if task is not None]
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+        await cancel_and_wait(self._task, *self._looking.values(), *self._working.values())
         self._task = None
 
     # --- the port ---

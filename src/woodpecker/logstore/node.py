@@ -55,6 +55,7 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Event
 from woodpecker.rpc.base import Responder
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 SPARE_BUFFER_BYTES = 32 << 20  # beside what waits for the disk and what is cached
 CLOSE_S = 10.0
@@ -180,9 +181,7 @@ class Node:
         was_sound = self.failure is None
         self.failure = self.failure or Unavailable(f"node {self.identity.node} stops")
         await self.reading.close(self.failure)
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if clean and was_sound:
             await self._note_end()
         await self._close_files()

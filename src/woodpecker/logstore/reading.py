@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Sequence
-from functools import partial
 from typing import Any
 
 from woodpecker.codec.block import Block
@@ -29,6 +28,7 @@ from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Event
 from woodpecker.rpc.base import Responder
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet
 
 _GAP_BYTES = 16 << 10  # rather read so much in vain than read twice
 _RUN_BYTES = 8 << 20  # read at once, but for one larger block
@@ -59,12 +59,11 @@ class Reading:
         self._files = files
         self._identity = identity
         self._settings = settings
-        self._runtime = runtime
         self._observer = observer
         self._loop = asyncio.get_running_loop()
         self._waits: dict[Key, dict[_Wait, None]] = {}
         self._slots = asyncio.Semaphore(settings.reads_at_once)
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks = TaskSet(runtime)
 
     @property
     def waiting(self) -> int:
@@ -304,9 +303,7 @@ class Reading:
             del self._waits[key]
 
     def _spawn(self, work: Coroutine[Any, Any, None], responder: Responder) -> None:
-        task = self._runtime.spawn(_answered(work, responder), "read of a node")
-        self._tasks[task] = None
-        task.add_done_callback(partial(self._tasks.pop))
+        self._tasks.spawn(_answered(work, responder), "read of a node")
 
 
 class _Wait:

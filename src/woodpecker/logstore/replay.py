@@ -27,6 +27,7 @@ from woodpecker.logstore.copies import Copies
 from woodpecker.logstore.disk import UNIT_BYTES, Disk, JournalFile
 from woodpecker.logstore.rebuild import Rebuild
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 IDENTITY = "identity"
 WINDOW_BYTES = 4 << 20
@@ -248,6 +249,4 @@ class _Window:
     async def close(self) -> None:
         """Nothing is read any more."""
         ahead, self._ahead = self._ahead, None
-        if ahead is not None:
-            ahead.cancel()
-            await asyncio.gather(ahead, return_exceptions=True)
+        await cancel_and_wait(ahead)

@@ -12,6 +12,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.metadata import etcd_pb2 as pb
 from woodpecker.metadata.etcd_rpc import WATCH, EtcdConnection
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 LOOK_AGAIN_MS = 100
 REFUSED = -1  # from 3.4.22 and 3.5.6 on etcd does not say which watch it refuses
@@ -59,9 +60,7 @@ class EtcdWatches:
 
     async def close(self) -> None:
         """Stop the stream."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _watch(self, key: bytes, start: int) -> Outcome:
         self._last_id += 1

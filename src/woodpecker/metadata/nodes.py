@@ -20,6 +20,7 @@ from woodpecker.errors import Closed, Unavailable, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords, StoredNode
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 
 CHOOSE_AGE_MS = 1_000.0  # how old the view may be for a choice
 RECHECK_AGE_MS = 500.0  # ... where a node is not found as it was expected
@@ -123,9 +124,7 @@ class NodeDirectory:
     async def close(self) -> None:
         """Stop a refresh under way."""
         self._is_closed = True
-        if self._refreshing is not None:
-            self._refreshing.cancel()
-            await asyncio.gather(self._refreshing, return_exceptions=True)
+        await cancel_and_wait(self._refreshing)
 
     # --- the view ---
 
@@ -175,7 +174,7 @@ class NodeDirectory:
         if self._age_ms() <= max_age_ms or is_running or self._is_closed:
             return
         self._refreshing = self._runtime.spawn(self._read(), "LogStore nodes")
-        self._refreshing.add_done_callback(_look_at_error)
+        self._refreshing.add_done_callback(mark_error_seen)
 
     async def _read(self) -> None:
         began_ms = self._runtime.monotonic_ms()
@@ -258,9 +257,3 @@ def _gone(text: str) -> Unavailable:
     error = Unavailable(text)
     error.retryable = False
     return error
-
-
-def _look_at_error(task: asyncio.Task[None]) -> None:
-    """A read nobody waits for any more may fail without a word: the next one tells."""
-    if not task.cancelled():
-        task.exception()

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 POLL_MIN_MS = 5
 POLL_MAX_MS = 100
@@ -58,9 +59,7 @@ class ChangePoller:
         """Let all who wait return, and stop."""
         for waiter in self._waiters:
             _wake(waiter)
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _poll(self) -> None:
         while self._waiters:

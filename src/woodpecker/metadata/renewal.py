@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 RENEWALS_PER_TTL = 3
 RETRIES_PER_TTL = 12
@@ -56,9 +57,7 @@ class Renewal:
 
     async def stop(self) -> None:
         """End the renewal; the lease runs out by itself."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     def give_up(self) -> None:
         """From now on the lease counts as lost."""

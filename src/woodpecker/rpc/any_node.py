@@ -10,6 +10,7 @@ from woodpecker.codec.messages import RefusedReply, Request
 from woodpecker.errors import ALL_ERRORS, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.rpc.base import Answer, Link, Transport
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 CONNECT_TIMEOUT_MS = 3_000
 PATIENCE_MS = 300.0  # with one node, until the next one is tried as well
@@ -98,9 +99,7 @@ class AnyNode:
                     return outcome
                 failed.append(outcome)
         finally:
-            for task in trying:
-                task.cancel()
-            await asyncio.gather(*trying, return_exceptions=True)
+            await cancel_and_wait(*trying)
             while not ended.empty():
                 outcome = ended.get_nowait()
                 if not isinstance(outcome, WoodpeckerError):

@@ -23,6 +23,7 @@ from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_stream import Stream
 from woodpecker.rpc.tls import Certificates
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 BACKLOG = 1024
 CLOSE_TIMEOUT_S = 2.0
@@ -103,10 +104,7 @@ class TcpServer:
         return len(self._connections)
 
     async def close(self) -> None:
-        tasks = [task for task in (self._accepting, *self._hellos) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(self._accepting, *self._hellos)
         if self._listener is not None:
             self._listener.close()
         closing = list(self._connections)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -52,9 +53,7 @@ async def in_order(
             yield result
             del result
     finally:
-        for _, task in running:
-            task.cancel()
-        await asyncio.gather(*(task for _, task in running), return_exceptions=True)
+        await cancel_and_wait(*(task for _, task in running))
 
 
 @asynccontextmanager

@@ -18,6 +18,7 @@ from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.proofs import is_same_store, is_written
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
@@ -102,10 +103,7 @@ class ProvenDialer:
     async def end(self) -> None:
         """Ask nothing more; whoever would need an answer is refused."""
         self._has_ended = True
-        tasks = list(self._asking.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._asking.values())
 
     async def check(self, endpoint: Endpoint) -> None:
         """Raises: Refused: UNAVAILABLE: it has another store, or does not answer.

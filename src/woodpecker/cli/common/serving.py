@@ -17,6 +17,7 @@ from woodpecker.cli.common.exits import INTERNAL
 from woodpecker.cli.common.systemd import Supervisor
 from woodpecker.core.text import one_line, visible
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 KILLED = 143
 END_LIMIT_S = 30.0  # longer than all parts of a server take to end, each bounded
@@ -157,7 +158,5 @@ async def done_before(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> b
             raise
         return False
     finally:
-        working.cancel()
-        stopping.cancel()
-        await asyncio.gather(working, stopping, return_exceptions=True)
+        await cancel_and_wait(working, stopping)
     return True

@@ -24,6 +24,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.segments.base import ReadManifest
 from woodpecker.segments.object.tail import ObjectTail, Tails
 from woodpecker.storage.base import Buffer, ObjectStore
@@ -75,7 +76,7 @@ class ObjectSegmentWriter:
         self._timeout_ms = timeout_ms
         self._pipeline = rules.Pipeline()
         self._sent: dict[int, _Sent] = {}
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet(runtime)
         self._last_trouble = ""
         self._ended: WoodpeckerError | None = None  # what blocks submitted later fail with
         self._is_watched = False
@@ -127,9 +128,7 @@ class ObjectSegmentWriter:
         self._fail_from(0, lambda _number: gone)
         if self._tail is not None:
             self._tail.close()
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     # --- effects ---
 
@@ -285,9 +284,7 @@ class ObjectSegmentWriter:
                 future.exception()  # a writer that is being dropped need not look at each
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = self._runtime.spawn(work, f"segment {self._segment.id}: {name}")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.spawn(work, f"segment {self._segment.id}: {name}")
 
     def _key(self, number: int) -> str:
         return keys.block(self._log_id, self._segment.id, number)

@@ -23,6 +23,7 @@ from woodpecker.errors import (
 )
 from woodpecker.rpc.base import Answer, Link, Transport
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.segments.quorum.base import Nodes
 
 CONNECT_MS = 3_000
@@ -90,7 +91,7 @@ class Peer:
         self._watching: asyncio.Task[None] | None = None  # the link
         self._outcome: asyncio.Future[None] | None = None  # of the try that somebody waits for
         self._is_pausing = False
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = TaskSet(links.runtime)
 
     @property
     def is_usable(self) -> bool:
@@ -158,9 +159,7 @@ class Peer:
             self._links.nodes.failed(self.member.node)
             if self._watching is not None:
                 self._watching.cancel()  # whatever closing takes, the next link can be made
-        task = self._links.runtime.spawn(link.close(), f"close link to {self.member.node}")
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.spawn(link.close(), f"close link to {self.member.node}")
 
     def is_away(self, now_ms: float) -> bool:
         """Whether there has been no link for some time."""
@@ -220,7 +219,7 @@ class Peer:
         if self.link is None or not self.link.is_open:
             return None
         future = self.link.send(Tell(name=name), timeout_ms=TELL_MS)
-        future.add_done_callback(_look_at_error)
+        future.add_done_callback(mark_error_seen)
         return future
 
     def __str__(self) -> str:
@@ -228,10 +227,7 @@ class Peer:
 
     async def close(self) -> None:
         """Let go of the link."""
-        tasks = [task for task in (self._task, *self._closing) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(self._task, *self._closing)
         if self.link is not None:
             link, self.link = self.link, None
             await link.close()
@@ -330,12 +326,6 @@ class Peer:
         outcome, self._outcome = self._outcome, None
         if outcome is not None:
             outcome.set_result(None)
-
-
-def _look_at_error(future: asyncio.Future[Answer]) -> None:
-    """Nobody waits for it: a node that was not told finds out by itself."""
-    if not future.cancelled():
-        future.exception()
 
 
 class Links:

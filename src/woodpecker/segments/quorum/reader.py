@@ -25,6 +25,7 @@ from woodpecker.errors import (
 )
 from woodpecker.rpc.base import Answer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import Links
@@ -131,9 +132,7 @@ class QuorumSource:
                     return
                 shown = await coming
             finally:
-                if coming is not None:
-                    coming.cancel()
-                    await asyncio.gather(coming, return_exceptions=True)
+                await cancel_and_wait(coming)
 
     async def visible_end(self) -> int:
         """See the port."""

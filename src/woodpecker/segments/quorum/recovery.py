@@ -23,6 +23,7 @@ from woodpecker.core.register import BlockFacts
 from woodpecker.core.replica import Tip, Vote
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Recovered
 from woodpecker.segments.quorum.copies import MAX_READ_BYTES, Copies
 
@@ -106,7 +107,7 @@ class Recovery:
                         return ballot
                     raise self._too_few(ballot)
         finally:
-            await _end(tasks)
+            await cancel_and_wait(*tasks)
 
     async def _take_one(
         self, ballot: _Ballot, answers: asyncio.Queue[Answer], left_ms: float
@@ -352,7 +353,7 @@ class Recovery:
                 except Unavailable:
                     continue  # hopeless, which is why we are here
         finally:
-            await _end(tasks)
+            await cancel_and_wait(*tasks)
         return ballot
 
     async def _sound_run(self, members: Sequence[int], end: int) -> tuple[Block | None, _Run]:
@@ -423,9 +424,3 @@ def _recovered(
 
 def _number(tip: Tip | None) -> int:
     return NO_BLOCK if tip is None else tip.number
-
-
-async def _end(tasks: Sequence[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)

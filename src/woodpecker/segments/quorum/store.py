@@ -16,6 +16,7 @@ from woodpecker.core.manifest import Ensemble, Manifest, Place, Segment
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.rpc.base import Transport
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
 from woodpecker.segments.quorum.base import Nodes
 from woodpecker.segments.quorum.copies import Copies
@@ -115,9 +116,7 @@ class QuorumSegments:
                 except TimeoutError:
                     continue
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
         return [peer for peer in peers if not peer.is_usable]
 
     # --- taking over ---

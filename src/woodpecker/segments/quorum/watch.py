@@ -18,6 +18,7 @@ from woodpecker.core.rolling import MOVE_EVERY_MS, MOVES_AT_ONCE, Moves, moved, 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.rpc.base import Answer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.links import Links, Peer
 
 TICK_MS = 250.0
@@ -149,9 +150,7 @@ class Watch:
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_NEWS_S):
                 await asyncio.gather(*self._spread_news(), return_exceptions=True)
-        if self._judging is not None:
-            self._judging.cancel()
-            await asyncio.gather(self._judging, return_exceptions=True)
+        await cancel_and_wait(self._judging)
 
     def bad_nodes(self, manifest: Manifest) -> AbstractSet[str]:
         """Nodes that the writer of the log's OPEN segment, if it is here, would do without."""

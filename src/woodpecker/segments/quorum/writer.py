@@ -28,6 +28,7 @@ from woodpecker.errors import (
     Overloaded,
     WoodpeckerError,
 )
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import ReadManifest
 from woodpecker.segments.quorum.links import Peer
 from woodpecker.segments.quorum.pipe import Pipe
@@ -212,9 +213,7 @@ class QuorumSegmentWriter:
         self._ended = self._ended or ended
         self._advance(rules.TimedOut())
         self._let_go()
-        if self._judging is not None:
-            self._judging.cancel()
-            await asyncio.gather(self._judging, return_exceptions=True)
+        await cancel_and_wait(self._judging)
 
     def _let_go(self) -> None:
         """Nothing more will be sent. Idempotent."""

@@ -25,6 +25,7 @@ from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.host.direct_http import open_directly
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 PROGRAM = "woodpecker.cli.journal"
 END_S = 12.0
@@ -83,9 +84,7 @@ class JournalChild:
 
     async def close(self) -> None:
         """Let it sync what it has, and end."""
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.gather(self._watching, return_exceptions=True)
+        await cancel_and_wait(self._watching)
         self._why_not = "its journal has ended"
         process = self._process
         if process is None or process.returncode is not None:

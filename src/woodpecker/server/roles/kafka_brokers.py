@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.context import BrokerAddress
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
@@ -73,9 +74,7 @@ class BrokerList:
 
     async def close(self) -> None:
         """Follow nobody any more."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Those that are there, with their addresses under that name."""

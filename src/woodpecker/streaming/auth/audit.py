@@ -19,6 +19,7 @@ from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.events import Event, written
 
 PREFIX = "audit."
@@ -73,9 +74,7 @@ class AuditLog:
                 async with asyncio.timeout(CLOSE_S):
                     await asyncio.shield(self._task)
         self._is_closed = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
         if self._writer is not None:
             await self._writer.close()
 

@@ -10,6 +10,7 @@ from typing import Self
 from woodpecker.core.ids import check_name
 from woodpecker.errors import Closed, InvalidRequest, NotFound
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.channel import Channel, Lanes
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
@@ -198,9 +199,7 @@ class StreamingClient:
         try:
             await asyncio.gather(*tasks)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
         return [made[number] for number in range(len(wanted))]
 
     async def open_channel(self, name: str) -> Channel:

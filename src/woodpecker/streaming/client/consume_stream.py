@@ -10,6 +10,7 @@ import asyncio
 from itertools import count
 
 from woodpecker import errors
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.consumer import Asked, Consumer, share_of
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error
@@ -98,9 +99,7 @@ class ConsumeLane:
         for consumer in self._consumers.values():
             consumer.end(errors.Closed("this client was closed: connect again"))
         task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
     def wake(self, consumer: Consumer) -> None:
         """It may have credit to give, or have to subscribe."""

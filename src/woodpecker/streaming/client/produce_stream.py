@@ -10,6 +10,7 @@ from collections import deque
 from itertools import count
 
 from woodpecker.errors import Aborted, OutcomeUnknown, WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error, unknown
@@ -127,9 +128,7 @@ class ProduceLane:
         tasks = [] if asking is None else [asking]
         if not self._sessions:
             tasks, self._tasks = [*tasks, *self._tasks], []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     async def close(self) -> None:
         """The client is closed."""

@@ -13,6 +13,7 @@ from itertools import count
 
 from woodpecker.core.backoff import delay_ms
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap, applied
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -76,9 +77,7 @@ class Routing:
     async def close(self) -> None:
         """Stop following."""
         self.is_closed = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     def watch(self, on_map: OnMap) -> int:
         """Call ``on_map`` on each change of the map until ``unwatch`` of the number."""

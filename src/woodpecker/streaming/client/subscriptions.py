@@ -22,6 +22,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
@@ -138,8 +139,7 @@ class Subscription:
         committer, self._committer = self._committer, None
         if committer is None:
             return
-        committer.cancel()
-        await asyncio.gather(committer, return_exceptions=True)
+        await cancel_and_wait(committer)
         try:
             if self._error is None:
                 await self._commit()

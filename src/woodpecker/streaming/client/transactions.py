@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from woodpecker.errors import Aborted, Closed, InvalidRequest, WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.in_flight import NO_TXN
 from woodpecker.streaming.client.messages import (
     Item,
@@ -150,9 +151,7 @@ class Transaction:
 
     async def _end(self) -> None:
         self._producer.session.end_transaction(self._number)
-        if self._beats is not None:
-            self._beats.cancel()
-            await asyncio.gather(self._beats, return_exceptions=True)
+        await cancel_and_wait(self._beats)
 
     async def _beat(self) -> None:
         while True:

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import (
@@ -110,8 +111,7 @@ class Publisher:
             await follower.push()
         finally:
             del self._followers[number]
-            reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
+            await cancel_and_wait(reading)
 
     def frames_since(self, version: MapVersion | None) -> list[MapChange]:
         """What leads somebody who has ``version`` to the newest map; none if there is nothing yet."""

@@ -9,6 +9,7 @@ from typing import Any
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -43,10 +44,7 @@ class Jobs:
     async def stop(self) -> None:
         """End all of them; no other begins."""
         self._is_over = True
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())
         self._tasks.clear()
 
     async def _run(self, name: str, work: Coroutine[Any, Any, object]) -> None:

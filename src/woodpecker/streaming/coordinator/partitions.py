@@ -14,6 +14,7 @@ from functools import partial
 from woodpecker.core.ids import check_name
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -86,10 +87,7 @@ class Partitions:
 
     async def stop(self) -> None:
         """Make no more."""
-        making = list(self._making.values())
-        for task in making:
-            task.cancel()
-        await asyncio.gather(*making, return_exceptions=True)
+        await cancel_and_wait(*self._making.values())
 
     async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> None:
         places = await self._spread(topic, end - begin)

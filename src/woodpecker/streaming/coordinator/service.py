@@ -23,6 +23,7 @@ from woodpecker.errors import (
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.coordinator.context import CoordinatorContext, MakeLog, Refuses, never
@@ -108,10 +109,8 @@ class Coordinator:
 
     async def stop(self) -> None:
         """End in good order: a leader abdicates, and a stand-by follows at once."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     # --- what it answers ---
 

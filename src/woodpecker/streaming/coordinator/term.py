@@ -15,6 +15,7 @@ from typing import Any
 from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.names import Gauge
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
@@ -98,9 +99,7 @@ class CoordinatorTerm:
     async def stop(self) -> None:
         """Lay all work down; streams of clients end."""
         self.publisher.end()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     async def _watched(self, name: str, work: Awaitable[None]) -> None:
         try:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from woodpecker.core.passes import KEY_BYTES, key_text
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Grant, Rules
@@ -100,10 +101,8 @@ class AccessRecords:
 
     async def stop(self) -> None:
         """Follow no longer."""
-        if self._following is not None:
-            self._following.cancel()
-            await asyncio.gather(self._following, return_exceptions=True)
-            self._following = None
+        await cancel_and_wait(self._following)
+        self._following = None
 
     async def _follow(self, on_rules: Callable[[Rules], None]) -> None:
         trouble = ""

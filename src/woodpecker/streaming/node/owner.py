@@ -24,6 +24,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.observability.names import Counter, Histogram
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core import owner as machine
 from woodpecker.streaming.core.features import LEVEL
@@ -153,11 +154,7 @@ class PchannelOwner:
 
     async def close(self) -> None:
         """End at once, in whatever state; what was acknowledged is safe. Release before, to end in good order."""
-        self._task.cancel()
-        work = self._work
-        if work is not None:
-            work.cancel()
-        await asyncio.gather(self._task, *([work] if work else []), return_exceptions=True)
+        await cancel_and_wait(self._task, self._work)
         await self._stop_leader(graceful=False)
 
     # --- the machine ---

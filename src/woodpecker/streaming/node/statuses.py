@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.leader import NodeContext
@@ -53,9 +54,7 @@ class Statuses:
             await outbox.run()
         finally:
             del self._changed[number]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
 
     async def _tell(self, outbox: Outbox[frames.NodeStatus], changed: asyncio.Event) -> None:
         told: dict[str, frames.PchannelStatus] = {}

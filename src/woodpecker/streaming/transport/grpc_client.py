@@ -19,6 +19,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
@@ -76,7 +77,7 @@ class GrpcDialer:
         self.identity = Identity(runtime, access, keyring)
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._former: list[grpc.aio.Channel] = []  # with certificates that were replaced since
-        self._tasks: dict[int, asyncio.Task[Any]] = {}
+        self._tasks = TaskSet(runtime)
         self._streams: dict[int, GrpcStream] = {}
         self._made = 0
         self.is_closed = False
@@ -88,7 +89,7 @@ class GrpcDialer:
         self.is_closed = True
         for stream in list(self._streams.values()):
             stream.cut()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         for channel in (*self._channels.values(), *self._former):
             await channel.close()
 
@@ -150,13 +151,10 @@ class GrpcDialer:
                 await read
             finally:
                 # gRPC never ends a write of a call that is cut while it connects
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+                await cancel_and_wait(*tasks)
                 del self._streams[number]
 
-        task = self._tasks[number] = self.runtime.spawn(main(), f"carry {stream.what}")
-        task.add_done_callback(lambda _: self._tasks.pop(number))
+        self._tasks.spawn(main(), f"carry {stream.what}")
 
 
 class GrpcEndpoint:

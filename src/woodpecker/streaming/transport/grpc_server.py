@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 from urllib.parse import unquote
@@ -19,6 +19,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import use_threads_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -64,7 +65,7 @@ class GrpcServer:
         self.settings = settings
         self._runtime = runtime
         self._services = Services()
-        self._tasks: dict[int, asyncio.Task[Any]] = {}
+        self._tasks = TaskSet(runtime)
         self._ends: dict[int, _ServerEnd] = {}
         self._streams: Counter[str] = Counter()  # by connection
         self._made = 0
@@ -109,9 +110,7 @@ class GrpcServer:
             await self._server.start()  # or gRPC would not let go of the port
         for end in list(self._ends.values()):
             end.cut()
-        for task in list(self._tasks.values()):
-            task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self._direct.close()
         await self._server.stop(GOODBYE_S)
 
@@ -152,8 +151,8 @@ class GrpcServer:
         """Serve a unary call: to its end, whether the caller still wants to know it or not."""
         try:
             request = method.decode_request(method.parse_request(data))
-            task = self._spawn(self._services.answer(request), f"answer {method.path}")
-            task.add_done_callback(_seen)  # the caller may be gone by then
+            task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
+            task.add_done_callback(mark_error_seen)  # the caller may be gone by then
             return method.encode_reply(await asyncio.shield(task))
         except Refused as error:
             await _refuse(context, error)
@@ -182,8 +181,8 @@ class GrpcServer:
         self._made += 1
         number = self._made
         self._ends[number] = end
-        self._spawn(self._work(kind, end), f"serve {kind}")
-        reading = self._spawn(end.read(self._runtime), f"read {kind}")
+        self._tasks.spawn(self._work(kind, end), f"serve {kind}")
+        reading = self._tasks.spawn(end.read(self._runtime), f"read {kind}")
         try:
             with self._direct.offer(route) as offer:
                 headers: Any = context.invocation_metadata() or ()
@@ -205,19 +204,6 @@ class GrpcServer:
             end.finish(error)
         except Exception as error:  # noqa: BLE001  the client is told, the log says why
             end.finish(failed(kind, error))
-
-    def _spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        self._made += 1
-        number = self._made
-        task = self._tasks[number] = self._runtime.spawn(work, name)
-        task.add_done_callback(lambda _: self._tasks.pop(number))
-        return task
-
-
-def _seen(task: asyncio.Task[Any]) -> None:
-    """Nobody is to be shouted at because nobody waits for a refusal any more."""
-    if not task.cancelled():
-        task.exception()
 
 
 class _ServerEnd:

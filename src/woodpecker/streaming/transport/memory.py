@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.authorizer import INSIDE, PRINCIPAL, Principal
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -165,10 +166,7 @@ class MemoryServer:
         self._network.forget_server(self)
         for line in list(self._lines.values()):
             line.cut()
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())
 
 
 class MemoryDialer:

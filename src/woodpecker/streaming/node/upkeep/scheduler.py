@@ -10,6 +10,7 @@ from typing import Any
 
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core import rates
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
@@ -65,10 +66,7 @@ class Upkeep:
 
     async def stop(self) -> None:
         """End all of it."""
-        tasks = [*self._tasks, *([self._saving] if self._saving else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks, self._saving)
         self._leader.context.quotas.forget(self._leader.name)
 
     async def write_checkpoint(self) -> CheckpointsRecord | None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, told_name
 from woodpecker.streaming.core.access import Right
@@ -88,10 +89,7 @@ class Production:
             await self._outbox.run()
         finally:
             self._leader.part(number)
-            tasks = [receiving, *([self._proving] if self._proving else [])]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(receiving, self._proving)
 
     # --- what the life says ---
 
