@@ -8,11 +8,12 @@ cannot overwrite what its successor wrote; who needs a new version takes a new n
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, OutcomeUnknown
+from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore
 
 TRIES = 5
@@ -84,22 +85,16 @@ class LogObjects:
             await objects.delete(doomed)
 
     async def _create(self, objects: ObjectStore, key: str, name: str, data: Buffer) -> None:
-        for attempt in range(1, TRIES + 1):
-            try:
-                await objects.create(key, data)
-                return
-            except AlreadyExists:
-                there, _ = await objects.get(key)
-                if memoryview(there) != memoryview(data):
-                    raise AlreadyExists(
-                        f"log {self._log!r}: object {name!r} is there with other bytes; objects do not "
-                        "change, take another name"
-                    ) from None
-                return
-            except OutcomeUnknown:
-                if attempt == TRIES:
-                    raise
-            await self._env.runtime.sleep_ms(delay_ms(attempt, self._env.runtime.random()))
+        create = partial(objects.create, key, data)
+        try:
+            await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
+        except AlreadyExists:
+            there, _ = await objects.get(key)
+            if memoryview(there) != memoryview(data):
+                raise AlreadyExists(
+                    f"log {self._log!r}: object {name!r} is there with other bytes; objects do not "
+                    "change, take another name"
+                ) from None
 
     async def _store(self) -> ObjectStore:
         manifest = await self._env.catalog.read(self._log, log_id=self._log_id)

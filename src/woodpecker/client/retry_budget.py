@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 
 PATIENCE_MS = 60_000
@@ -28,27 +28,25 @@ class RetryBudget:
         self._what = what
         self._bound_ms = bound_ms
         self._since_ms: float | None = None  # first failure after the last success
-        self._attempts = 0
+        self._backoff = Backoff(runtime, limit_ms=LIMIT_MS)
 
     def success(self) -> None:
         """Something went well: start counting anew."""
-        if self._attempts > WARN_AFTER:
-            _log.info("%s: succeeded after %d failed tries", self._what, self._attempts)
+        if self._backoff.failures > WARN_AFTER:
+            _log.info("%s: succeeded after %d failed tries", self._what, self._backoff.failures)
         self._since_ms = None
-        self._attempts = 0
+        self._backoff.failures = 0
 
     async def bear(self, error: WoodpeckerError) -> None:
         """Pause after ``error``, longer each time. Raises: ``error``, once the bound is passed."""
         now_ms = self._runtime.monotonic_ms()
         if self._since_ms is None:
             self._since_ms = now_ms
-        if self._attempts == WARN_AFTER:
+        if self._backoff.failures == WARN_AFTER:
             _log.warning("%s: %s; still trying", self._what, error)
         if self._bound_ms is not None and now_ms - self._since_ms >= self._bound_ms:
             raise error
-        self._attempts += 1
-        pause = delay_ms(self._attempts, self._runtime.random(), limit_ms=LIMIT_MS)
-        await self._runtime.sleep_ms(pause)
+        await self._backoff.pause()
 
 
 class Waiting:

@@ -22,7 +22,6 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.sealed_objects import SealedCheck, check_sealed
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.commands import SealSegment
 from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
@@ -32,6 +31,7 @@ from woodpecker.core.transitions import apply
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown
 from woodpecker.observability.names import Counter, Event, Histogram, Span
 from woodpecker.runtime.pace import Pace
+from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.prefetch import closing
 from woodpecker.segments.sealed import is_padded
@@ -257,19 +257,15 @@ async def _write(
     env: Environment, manifest: Manifest, segment: Segment, objects: ObjectStore, before: Register
 ) -> None:
     key = sealed_key(manifest, segment)
-    for attempt in range(1, WRITE_TRIES + 1):
+
+    async def write() -> None:
         source = env.source(manifest, segment)
         parts = Parts(source, manifest, segment, padding=is_padded(segment, objects, key))
-        try:
-            async with closing(parts.joined(before)) as stream:
-                await objects.write_stream(key, stream)
-        except OutcomeUnknown:
-            # the key determines the content: writing it again is harmless
-            if attempt == WRITE_TRIES:
-                raise
-            await env.runtime.sleep_ms(delay_ms(attempt, env.runtime.random()))
-        else:
-            return
+        async with closing(parts.joined(before)) as stream:
+            await objects.write_stream(key, stream)
+
+    # The key determines the content, so writing it again is harmless.
+    await with_retries(env.runtime, write, OutcomeUnknown, tries=WRITE_TRIES)
 
 
 class Blocks(Protocol):

@@ -9,7 +9,6 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.kafka.groups.rules import step
 from woodpecker.kafka.groups.values import (
     MEMBERS_MAX,
@@ -30,6 +29,7 @@ from woodpecker.kafka.groups.values import (
 )
 from woodpecker.kafka.ports import GroupLog, Groups, Reason, Refused
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
 
@@ -148,7 +148,7 @@ class RunningGroup:
 
     async def _surely(self, act: Callable[[], Awaitable[None]]) -> None:
         """Do it again until it is done. Raises: Refused: NOT_LEADER."""
-        attempt = 0
+        backoff = Backoff(self._runtime)
         while True:
             try:
                 await act()
@@ -156,9 +156,8 @@ class RunningGroup:
             except Refused as refused:
                 if refused.reason not in (Reason.LATER, Reason.UNKNOWN):
                     raise
-                attempt += 1
                 _log.warning("group %s waits for its log: %s", self.name, refused)
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+                await backoff.pause()
 
 
 class Coordinator:

@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, OutcomeUnknown, Unavailable
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 
 CHANGE_TIMEOUT_MS = 30_000
@@ -60,17 +60,15 @@ class Swap(Generic[State]):
             OutcomeUnknown: a write was sent, and the store failed before its outcome was known.
         Cancellation: the change may still take effect.
         """
-        deadline_ms = self.runtime.monotonic_ms() + self.timeout_ms
-        failures = 0
+        backoff = Backoff(self.runtime, timeout_ms=self.timeout_ms)
         while True:
             try:
                 if (done := await self._attempt()) is not None:
                     return done
             except (Unavailable, OutcomeUnknown, NotWritten, InvalidRequest) as error:
                 is_transient = isinstance(error, Unavailable | OutcomeUnknown)
-                if is_transient and self.runtime.monotonic_ms() < deadline_ms:
-                    failures += 1
-                    await self.runtime.sleep_ms(delay_ms(failures, self.runtime.random()))
+                if is_transient and not backoff.is_overdue():
+                    await backoff.pause()
                     continue
                 if self._in_doubt is None:
                     raise

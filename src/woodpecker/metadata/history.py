@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection
+from contextlib import suppress
+from functools import partial
 
 from woodpecker.codec import keys, records
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.manifest import Manifest, PageRef, Segment
 from woodpecker.core.register import Register
 from woodpecker.errors import AlreadyExists, Corrupt, OutcomeUnknown, Unavailable
+from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
 
@@ -154,17 +156,12 @@ class History:
         return Register(), key
 
     async def _create(self, key: str, data: bytes) -> None:
-        for attempt in range(1, CREATE_TRIES + 1):
-            try:
-                await self._objects.create(key, data)
-            except AlreadyExists:
-                return  # named by its content: somebody (perhaps our last try) wrote the same
-            except (OutcomeUnknown, Unavailable):
-                if attempt == CREATE_TRIES:
-                    raise
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
-            else:
-                return
+        create = partial(self._objects.create, key, data)
+        # The key is named after the content, so an object that is there holds the same bytes.
+        with suppress(AlreadyExists):
+            await with_retries(
+                self._runtime, create, OutcomeUnknown, Unavailable, tries=CREATE_TRIES
+            )
 
 
 def _bytes(item: Segment | PageRef) -> int:

@@ -24,9 +24,9 @@ from prometheus_client.registry import Collector
 from woodpecker import __version__
 from woodpecker.app.client import connect
 from woodpecker.client.client import Client
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.rpc.credentials import Access
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.exposition import tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
@@ -170,7 +170,7 @@ class Process(Generic[Facts]):
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
         """A step of the start, repeated while the store is away: this process may come back before it does."""
-        attempt, said = 0, ""
+        backoff, said = Backoff(self.runtime), ""
         while True:
             try:
                 return await step()
@@ -178,13 +178,12 @@ class Process(Generic[Facts]):
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():  # the step's own end has covered that
                     raise asyncio.CancelledError from error
-                attempt += 1
                 if str(error) != said:
                     said = str(error)
                     self._log.warning(
                         "%s waits for its store, and tries again: %s", self.base.title, said
                     )
-                await self.runtime.sleep_ms(delay_ms(attempt, self.runtime.random()))
+                await backoff.pause()
 
     def fail(self, error: WoodpeckerError) -> None:
         """End the process. The first reason is the one that is told."""

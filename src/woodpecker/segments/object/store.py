@@ -13,7 +13,6 @@ from pathlib import Path
 from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
 from woodpecker.core import fence_walk
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.fence_walk import Seen
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import End, FilePlace, Segment
@@ -26,6 +25,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import (
     ReadManifest,
@@ -202,12 +202,11 @@ class _Walker:
 
     def __init__(self, objects: ObjectStore, runtime: Runtime, ref: SegmentRef, token: str) -> None:
         self._objects = objects
-        self._runtime = runtime
         self._ref = ref
         self._mark = endmark.encode(
             log_id=ref.log_id, segment_id=ref.segment.id, epoch=ref.segment.epoch, token=token
         )
-        self._attempts = 0
+        self._backoff = Backoff(runtime)
 
     async def run(self) -> int:
         """Number of blocks of the segment; a mark stands at that number."""
@@ -237,13 +236,12 @@ class _Walker:
         except AlreadyExists:
             return await self._look(number)
         except (OutcomeUnknown, Unavailable):
-            self._attempts += 1
-            if self._attempts > MARK_TRIES:
+            if self._backoff.failures >= MARK_TRIES:
                 raise Unavailable(
                     f"{self._objects.url}: no definite answer to {MARK_TRIES} tries to fence segment "
                     f"{self._ref.segment.id}; opening the writer can be tried again at any time"
                 ) from None
-            await self._runtime.sleep_ms(delay_ms(self._attempts, self._runtime.random()))
+            await self._backoff.pause()
             return await self._look(number)
         return fence_walk.Created()
 

@@ -23,6 +23,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     WoodpeckerError,
 )
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.segments.base import ReadManifest
@@ -179,7 +180,7 @@ class ObjectSegmentWriter:
 
     async def _create(self, number: int) -> None:
         """Until there is an answer that means something; what it means, ``core`` says."""
-        attempt = 0
+        backoff = Backoff(self._runtime)
         while number in self._sent:  # else it has failed meanwhile
             try:
                 await self._objects.create(self._key(number), self._sent[number].data)
@@ -189,8 +190,7 @@ class ObjectSegmentWriter:
                 return
             except WoodpeckerError as error:
                 # certainly not sent (store away, rights or bucket gone): the same create again
-                attempt += 1
-                await self._bear(error, attempt)
+                await self._bear(error, backoff)
             else:
                 self._advance(rules.Stored(number=number))
                 return
@@ -235,22 +235,21 @@ class ObjectSegmentWriter:
 
         Whatever cannot be read is unknown, never an answer: a manifest of a newer format, too.
         """
-        attempt = 0
+        backoff = Backoff(self._runtime)
         while number in self._sent:
             try:
                 return await ask()
             except WoodpeckerError as error:
-                attempt += 1
-                await self._bear(error, attempt)
+                await self._bear(error, backoff)
         return None
 
-    async def _bear(self, error: WoodpeckerError, attempt: int) -> None:
+    async def _bear(self, error: WoodpeckerError, backoff: Backoff) -> None:
         """Pause before the next try; the watch ends it all when the time is over."""
         self._last_trouble = str(error)
         if isinstance(error, Closed):
             self._give_up(f"{self._where()}: the client was closed before its writer")
             return
-        await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+        await backoff.pause()
 
     async def _watch(self) -> None:
         """Give up when the oldest block has been without an answer for too long."""

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from woodpecker.codec.block import Block
 from woodpecker.codec.messages import Fence, Repair, Upload, Voted
 from woodpecker.core import quorum_recovery as rules
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End
 from woodpecker.core.quorum import fence_cover
@@ -22,6 +21,7 @@ from woodpecker.core.quorum_recovery import Decided, Undecided
 from woodpecker.core.register import BlockFacts
 from woodpecker.core.replica import Tip, Vote
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable, WoodpeckerError
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Recovered
@@ -63,10 +63,9 @@ class Recovery:
 
         Raises: Unavailable: too few members answer, and why. NotFound: somebody was faster.
         """
-        until_ms = self._runtime.monotonic_ms() + PATIENCE_MS
-        attempt = 0
+        backoff = Backoff(self._runtime, timeout_ms=PATIENCE_MS)
         while True:
-            ballot = await self._vote(until_ms)
+            ballot = await self._vote(backoff.deadline_ms)
             decided = self._decide(ballot)
             assert isinstance(decided, Decided)
             if decided.tip is None:
@@ -75,13 +74,12 @@ class Recovery:
                 holders = await self._make_safe(ballot, decided)
                 return await self._describe(ballot, decided.tip, holders)
             except _HolderGone as error:
-                attempt += 1
-                if self._runtime.monotonic_ms() >= until_ms:
+                if backoff.is_overdue():
                     raise Unavailable(
                         f"{self._copies}: the nodes that hold its last block fail again and again: "
                         f"{error}; open the log again once its nodes are steady"
                     ) from error
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+                await backoff.pause()
 
     # --- voting ---
 
@@ -132,7 +130,8 @@ class Recovery:
 
     async def _fence(self, index: int, answers: asyncio.Queue[Answer]) -> None:
         """Ask one member until it answers, or never will."""
-        ref, attempt = self._copies.ref, 0
+        ref = self._copies.ref
+        backoff = Backoff(self._runtime, first_ms=50.0, limit_ms=1_000.0)
         request = Fence(
             target=self._copies.targets[index],
             name=ref.name,
@@ -152,10 +151,7 @@ class Recovery:
                 assert isinstance(answer.message, Voted)
                 answers.put_nowait((index, answer.message))
                 return
-            attempt += 1
-            await self._runtime.sleep_ms(
-                delay_ms(attempt, self._runtime.random(), first_ms=50.0, limit_ms=1_000.0)
-            )
+            await backoff.pause()
 
     def _decide(self, ballot: _Ballot) -> Decided | Undecided:
         ensemble = self._copies.ensemble

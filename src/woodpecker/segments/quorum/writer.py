@@ -15,7 +15,6 @@ from msgspec import Struct, structs
 
 from woodpecker.codec.block import PackedBlock
 from woodpecker.core import quorum_append as rules
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End, Ensemble, Manifest, Segment
 from woodpecker.core.object_append import Fate
@@ -28,6 +27,7 @@ from woodpecker.errors import (
     Overloaded,
     WoodpeckerError,
 )
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import ReadManifest
 from woodpecker.segments.quorum.links import Peer
@@ -281,7 +281,7 @@ class QuorumSegmentWriter:
 
     async def _judge(self, member: int) -> None:
         """A member refuses us for good: what does the manifest say, read after that?"""
-        attempt = 0
+        backoff = Backoff(self._watch.runtime)
         while not self.pipeline.has_ended:
             try:
                 fate = self._fate(await self._read_manifest())
@@ -292,8 +292,7 @@ class QuorumSegmentWriter:
                 return
             except WoodpeckerError as error:  # unreadable is unknown, never an answer
                 self._why = f"the manifest cannot be read: {error}"
-                attempt += 1
-                await self._watch.runtime.sleep_ms(delay_ms(attempt, self.chance()))
+                await backoff.pause()
                 continue
             self._advance(
                 rules.Judged(

@@ -15,9 +15,9 @@ from dataclasses import replace
 
 from woodpecker.client.client import Client
 from woodpecker.client.writer import LogWriter
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.refusals import Seldom
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.events import Event, written
@@ -79,7 +79,7 @@ class AuditLog:
             await self._writer.close()
 
     async def _write(self) -> None:
-        attempt = 0
+        backoff = Backoff(self._runtime)
         while self._waiting or self._lost:
             try:
                 if self._writer is None:
@@ -94,12 +94,11 @@ class AuditLog:
                 await self._writer.append_many([written(event) for event in events])
                 for _ in events:
                     self._waiting.popleft()
-                attempt = 0
+                backoff.failures = 0
             except WoodpeckerError as error:
-                attempt += 1
-                if attempt == 1:
+                if backoff.failures == 0:
                     _log.warning("the audit trail waits: %s", error)
                 if self._writer is not None:
                     writer, self._writer = self._writer, None
                     await asyncio.gather(writer.close(), return_exceptions=True)
-                await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
+                await backoff.pause()

@@ -10,9 +10,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.ids import check_name
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
@@ -297,16 +297,14 @@ class BroadcastManager:
 
     async def _finish(self, task: _Task) -> None:
         """From the PENDING record to the end, however long that takes."""
-        attempt = 0
+        backoff = Backoff(self._runtime, limit_ms=5_000.0)
         while True:
             try:
                 if await self._try_to_finish(task):
                     return
             except (WoodpeckerError, Refused) as error:
                 _log.info("broadcast %s goes on later: %s", task.key, error)
-            attempt += 1
-            chance = self._runtime.random()
-            await self._runtime.sleep_ms(delay_ms(attempt, chance, limit_ms=5_000.0))
+            await backoff.pause()
 
     async def _try_to_finish(self, task: _Task) -> bool:
         """One round over the targets without a result; False: some are to be tried again."""
@@ -386,15 +384,13 @@ class BroadcastManager:
     async def run(self) -> None:
         """Find what is unfinished, then look after ids that nobody uses, until cancelled."""
         try:
-            attempt = 0
+            backoff = Backoff(self._runtime)
             while not self._is_ready:
                 try:
                     await self._rebuild()
                 except (WoodpeckerError, Refused) as error:
-                    attempt += 1
                     _log.debug("broadcasts cannot be looked for yet: %s", error)
-                    chance = self._runtime.random()
-                    await self._runtime.sleep_ms(delay_ms(attempt, chance))
+                    await backoff.pause()
             while True:
                 await self._runtime.sleep_ms(AGAIN_MS)
                 self._jobs.start("unused broadcast ids", self._take_over_unused())

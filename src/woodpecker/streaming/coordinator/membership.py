@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
@@ -204,12 +204,11 @@ class Membership:
 
     async def _keep_link(self, record: NodeRecord) -> None:
         """Hear the node, again and again, while this is the life in its record and that says it is up."""
-        failures = 0
+        backoff = Backoff(self._runtime, limit_ms=RETRY_LIMIT_MS)
         while self._is_current(record):
             began_ms = self._runtime.monotonic_ms()
             if await self._hear(record):
-                failures = 0
-            failures += 1
+                backoff.failures = 0
             self.fleet = fleet.unreached(
                 self.fleet,
                 record.node,
@@ -222,8 +221,7 @@ class Membership:
             if await self._refuses(record.address) or await self._is_lost(record):
                 self.fleet = fleet.deserted(self.fleet, record.node, record.incarnation)
                 self._on_change(None)
-            pause_ms = delay_ms(failures, self._runtime.random(), limit_ms=RETRY_LIMIT_MS)
-            await self._runtime.sleep_ms(pause_ms)
+            await backoff.pause()
 
     async def _is_lost(self, record: NodeRecord) -> bool:
         """Whether others do not reach it either. Nobody is asked twice about one that is gone."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from woodpecker.core.backoff import delay_ms
+from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Assignment, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -45,11 +45,10 @@ class Owners:
         answered within ``patience_ms``, and what was asked may have been done.
         Cancellation: it may have been done.
         """
-        until_ms = self._runtime.monotonic_ms() + patience_ms
-        attempt = 0
+        backoff = Backoff(self._runtime, limit_ms=500.0, timeout_ms=patience_ms)
         while True:
             record, reason = self._record(pchannel), NOBODY
-            left_ms = until_ms - self._runtime.monotonic_ms()
+            left_ms = backoff.deadline_ms - self._runtime.monotonic_ms()
             if record is not None and record.owner and record.state is Assignment.ASSIGNED:
                 endpoint = self._dialer.endpoint(record.owner.address)
                 try:
@@ -60,9 +59,7 @@ class Owners:
                     if error.refusal.kind not in ASK_AGAIN:
                         raise
                     reason = str(error)
-            if self._runtime.monotonic_ms() >= until_ms:
+            if backoff.is_overdue():
                 text = f"pchannel {pchannel} could not be asked for {patience_ms / 1000:.0f} s: {reason}"
                 raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text, after_ms=1_000))
-            attempt += 1
-            chance = self._runtime.random()
-            await self._runtime.sleep_ms(delay_ms(attempt, chance, limit_ms=500.0))
+            await backoff.pause()

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Counters, PchannelRecord
@@ -36,7 +36,7 @@ class Pchannels:
 
     async def run(self) -> None:
         """Read all, and make those that are missing; again until it has worked."""
-        attempt = 0
+        backoff = Backoff(self._runtime, limit_ms=RETRY_LIMIT_MS)
         while True:
             try:
                 for name, stored in (await self._records.all(PCHANNELS)).items():
@@ -44,11 +44,9 @@ class Pchannels:
                 counters = await self._records.change(COUNTERS, self._wanted)
                 await self._make_missing(counters.record.pchannels)
             except WoodpeckerError as error:
-                attempt += 1
-                if attempt == 1:
+                if backoff.failures == 0:
                     _log.warning("pchannels cannot be read or made yet: %s", error)
-                chance = self._runtime.random()
-                await self._runtime.sleep_ms(delay_ms(attempt, chance, limit_ms=RETRY_LIMIT_MS))
+                await backoff.pause()
                 continue
             return
 

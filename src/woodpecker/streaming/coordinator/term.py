@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.names import Gauge
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import POLICY
@@ -132,16 +132,14 @@ class CoordinatorTerm:
 
     async def _read_settings(self) -> None:
         """What people have decided before; until it is read the defaults hold."""
-        attempt = 0
+        backoff = Backoff(self._runtime)
         while True:
             try:
                 policy = (await self._context.records.load(POLICY)).record
                 level = await find_level(self._context.records)
             except WoodpeckerError as error:
-                attempt += 1
                 _log.debug("policy cannot be read: %s", error)
-                chance = self._runtime.random()
-                await self._runtime.sleep_ms(delay_ms(attempt, chance))
+                await backoff.pause()
                 continue
             self.balancer.policy = policy or Policy()
             self.balancer.level = level

@@ -12,12 +12,12 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames
@@ -209,7 +209,7 @@ class GrpcEndpoint:
 
     async def _connect(self, channel: grpc.aio.Channel, what: str, timeout_ms: int) -> None:
         """Until the channel stands, so that what surely was not sent is known to be so."""
-        cause, runtime, attempt = "it is not answered", self._dialer.runtime, 0
+        cause, backoff = "it is not answered", Backoff(self._dialer.runtime)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 while True:
@@ -222,8 +222,7 @@ class GrpcEndpoint:
                         cause = found
                         break
                     else:
-                        attempt += 1
-                        await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
+                        await backoff.pause()
         except (TimeoutError, grpc.aio.UsageError):
             pass  # UsageError: the channel was closed meanwhile
         kind, reason = ErrorCode.UNAVAILABLE, NOBODY
