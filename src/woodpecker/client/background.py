@@ -21,13 +21,13 @@ from woodpecker.client.paging import spill
 from woodpecker.client.retention import apply_retention, drop_trimmed
 from woodpecker.client.sealing import first_to_seal, hand_over, seal_log
 from woodpecker.codec import keys, records
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.base import Lease
 from woodpecker.observability.names import Counter, Event
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.tasks import cancel_and_wait
 
 TICK_MS = 60_000.0

@@ -20,7 +20,6 @@ from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log, sealed_key, write_sealed
 from woodpecker.client.takeover import close_open_segment
 from woodpecker.codec.compression import Buffer
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.commands import Command, OpenWriter, Ownership
 from woodpecker.core.ids import State
 from woodpecker.core.keeping import (
@@ -41,6 +40,7 @@ from woodpecker.logstore.objects import ObjectDesk
 from woodpecker.logstore.schedule import Schedule
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.names import Counter, Event
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.base import Nodes
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 
 

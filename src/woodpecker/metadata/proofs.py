@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 
 from woodpecker.codec import keys, records
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.proofs import NO_TOKENS, Proof, Tokens
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 
 TRIES = 6

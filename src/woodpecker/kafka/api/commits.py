@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_error
 from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
@@ -40,6 +39,7 @@ from woodpecker.kafka.wire.groups_api import (
     PartitionError,
     TopicErrors,
 )
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.groups import Committed
 

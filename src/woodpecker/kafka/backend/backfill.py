@@ -13,8 +13,8 @@ from itertools import count
 
 from msgspec import structs
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.streaming.core.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import GroupLog, Reason, Refused
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, PackedBlock
 from woodpecker.core import object_append as rules
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.manifest import End, Manifest, Segment
 from woodpecker.errors import (
     AlreadyExists,
@@ -23,7 +22,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     WoodpeckerError,
 )
-from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.retry import Backoff, delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.segments.base import ReadManifest

@@ -12,7 +12,6 @@ from typing import Protocol
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.messages import RefusedReply, Request, Tell
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.manifest import Member
 from woodpecker.errors import (
     ALL_ERRORS,
@@ -22,6 +21,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.rpc.base import Answer, Link, Transport
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.segments.quorum.base import Nodes

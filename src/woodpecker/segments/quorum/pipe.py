@@ -12,11 +12,11 @@ from typing import Protocol
 
 from woodpecker.codec.messages import Advance, Append, Appended, RefusedReply
 from woodpecker.core import quorum_append as rules
-from woodpecker.core.backoff import delay_ms
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.replica import Target, Verdict
 from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.rpc.base import Answer, Link
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.segments.quorum.links import HARD, Peer
 
 PIPE_BYTES = 16 << 20  # on their way to one member, of one segment

@@ -21,9 +21,9 @@ from typing import Any
 
 import msgspec
 
-from woodpecker.core.backoff import delay_ms
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.host.direct_http import open_directly
+from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
