@@ -31,6 +31,7 @@ from woodpecker.metadata.beats import beat_until_lost
 from woodpecker.metadata.node_records import PRESENCE_MS, NodeRecords, StoredNode
 from woodpecker.metadata.presence import Presence
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 BEAT_MS = 1_500.0
 SLOW_BEAT_MS = 10_000.0
@@ -150,10 +151,8 @@ class NodeSession:
 
     async def stop(self) -> None:
         """Say goodbye, if the metadata store answers soon: placement then skips the node at once."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
         if self._record is None:
             return
         with contextlib.suppress(WoodpeckerError, TimeoutError):

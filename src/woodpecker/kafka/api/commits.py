@@ -39,7 +39,7 @@ from woodpecker.kafka.wire.groups_api import (
     PartitionError,
     TopicErrors,
 )
-from woodpecker.runtime.retry import delay_ms
+from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.groups import Committed
 
@@ -147,15 +147,14 @@ async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
 
 
 async def _fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
-    until_ms, attempt = context.runtime.monotonic_ms() + PATIENCE_MS, 0
+    backoff = Backoff(context.runtime, timeout_ms=PATIENCE_MS)
     while True:
         try:
             return await _look_up(context, request)
         except Refused as refused:
-            if refused.reason not in PASSING or context.runtime.monotonic_ms() >= until_ms:
+            if refused.reason not in PASSING or backoff.is_overdue():
                 return _unknown(request, group_error_of(refused))
-        attempt += 1
-        await context.runtime.sleep_ms(delay_ms(attempt, context.runtime.random()))
+        await backoff.pause()
 
 
 def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:

@@ -14,6 +14,7 @@ from msgspec import Struct
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import FOR_THE_MOMENT, refused
 from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records
@@ -43,7 +44,7 @@ class BatchAppender:
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
         self._waiting: deque[_Sent] = deque()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet(leader.runtime)
 
     def put(
         self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
@@ -80,9 +81,7 @@ class BatchAppender:
             self._take(self._waiting.popleft())
 
     def _spawn(self, work: object, name: str) -> None:
-        task = self._leader.runtime.spawn(work, f"{self._leader.name}: {name}")  # type: ignore[arg-type]
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.spawn(work, f"{self._leader.name}: {name}")  # type: ignore[arg-type]
 
     # --- one step ---
 

@@ -10,7 +10,8 @@ from itertools import count
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import GroupLog, Reason, Refused
-from woodpecker.runtime.retry import delay_ms
+from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
@@ -190,10 +191,7 @@ class LedGroups:
     async def close(self) -> None:
         """Stop that."""
         self._unwatch()
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())
 
     async def coordinator(self, group: str) -> str:
         """Name of the node that leads its home. Raises: Refused: LATER."""
@@ -241,14 +239,14 @@ class LedGroups:
     # --- inside ---
 
     async def _begin(self) -> None:
-        runtime = self._node.runtime
-        for attempt in count(1):
+        backoff = Backoff(self._node.runtime)
+        while True:
             try:
                 if await self._find_homes():
                     break
             except WoodpeckerError:
                 pass  # the store is away
-            await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
+            await backoff.pause()
         self._unwatch = self._node.watch(self._look)
         self._look()
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from woodpecker.app.positions import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
@@ -196,8 +197,7 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
         try:
             yield live
         finally:
-            following.cancel()
-            await asyncio.gather(following, return_exceptions=True)
+            await cancel_and_wait(following)
 
 
 # ------------------------------------------------------------------------------------- as JSON

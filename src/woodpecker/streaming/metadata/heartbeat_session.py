@@ -21,6 +21,7 @@ from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.metadata.beats import beat_until_lost
 from woodpecker.metadata.presence import Presence
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import Key, alive
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.features import find_level
@@ -111,10 +112,8 @@ class HeartbeatSession(Generic[R]):
 
     async def stop(self, farewell: Callable[[R], R] | None = None) -> None:
         """End the beats; with ``farewell`` leave that record behind, if the metadata store answers soon."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
         if self._record is None or farewell is None:
             return
         with contextlib.suppress(WoodpeckerError, TimeoutError):

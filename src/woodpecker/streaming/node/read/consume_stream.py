@@ -11,6 +11,7 @@ import logging
 from dataclasses import dataclass, field, replace
 
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -75,10 +76,7 @@ class Consumption:
         finally:
             stop_watching()
             self._leader.part(number)
-            tasks = [receiving, *([self._telling] if self._telling else [])]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(receiving, self._telling)
             await self._end_all()
 
     # --- what the life says ---
@@ -252,9 +250,7 @@ class Consumption:
 
     async def _end_all(self) -> None:
         for number, place in list(self._places.items()):
-            if place.task is not None:
-                place.task.cancel()
-                await asyncio.gather(place.task, return_exceptions=True)
+            await cancel_and_wait(place.task)
             if place.consumer is not None:
                 await place.consumer.close()
             elif number in self._places:
