@@ -20,7 +20,10 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.tables import Place, Result, Session, Txn, Vchannel, Verdict
+from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, Place
+from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
+from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
+from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 from woodpecker.streaming.core.values import Position
 
 _BODIES: list[Body] = [
@@ -53,9 +56,11 @@ FOLD = Fold(
     features=1,
     is_closed=True,
     limits=TableLimits(sessions=9, session_forget_us=8, session_young_us=7),
-    vchannels={1: Vchannel(name="orders", seq=1, tick=2, trim_before=55, retention_age_s=60)},
-    deleted={2, 3},
-    sessions={
+    vchannels=ChannelTable(
+        {1: Vchannel(name="orders", seq=1, tick=2, trim_before=55, retention_age_s=60)},
+        deleted={2, 3},
+    ),
+    sessions=ProducerTable({
         "billing": Session(
             epoch=3,
             last_tick=99,
@@ -69,17 +74,14 @@ FOLD = Fold(
             ),
             dropped=(3, -1),
         )
-    },
-    forgotten_tick=44,
-    open={
+    }, forgotten_tick=44),
+    open=TransactionTable({
         90: Txn(
             vcid=1, producer="billing", epoch=3, number=2, keep_alive_ms=10_000, tick=97, entries=2,
             size_bytes=77,
         )
-    },
-    broadcasts={(4, 1): Place(seq=50, tick=51, low=49)},
-    broadcast_floor=3,
-    ignored=1,
+    }, ignored=1),
+    broadcasts=BroadcastTable({(4, 1): Place(seq=50, tick=51, low=49)}, broadcast_floor=3),
 )  # fmt: skip
 
 

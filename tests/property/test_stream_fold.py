@@ -38,7 +38,7 @@ def test_a_checkpoint_and_the_rest_fold_to_the_same_as_all(
         copy.apply(meta)
     assert restored == channel.fold == copy
     assert encode_checkpoint(fold) == data  # a copy shares nothing that changes
-    assert fold.ignored == 0
+    assert fold.open.ignored == 0
 
 
 @MANY

@@ -1,17 +1,17 @@
-"""A fold as the bytes of a checkpoint object.
+"""Encodes a fold as the bytes of a checkpoint object, and decodes it again.
 
-Four bytes of magic, one of format, 16 of digest (XXH3-128 of all that follows), then msgpack: the fold's
-fields in their order, each row of a table an array. Format 1 ends before ``counted_from``: it is written as long as
-no offsets are counted, so that the version before can still read it.
+A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 digest of the rest.
+The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
+Format 1 ends before ``counted_from``. It is written as long as no offsets are counted, so that the
+previous release can still read it.
 
-A full table has a million rows, seconds of work; ``encoding`` and ``decoding`` do it in steps of some
-milliseconds, so that an event loop can do other things in between.
+A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
+in steps of a few milliseconds, and the event loop can do other things in between.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from dataclasses import fields
 from typing import Any, TypeVar
 
 import msgspec
@@ -25,7 +25,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import Marks
 
 MAGIC = b"WPSC"
-FORMAT = 2  # with offsets
+FORMAT = 2
 UNCOUNTED = 1
 ROWS_A_STEP = 200
 _DIGEST_AT = 5
@@ -33,6 +33,8 @@ _BODY_AT = 21
 
 
 class _Fold(msgspec.Struct, array_like=True):
+    """The stored fields in their order, under the names that ``Fold.checkpoint`` gives them."""
+
     next_seq: int
     last_tick: int
     limit: int
@@ -41,8 +43,8 @@ class _Fold(msgspec.Struct, array_like=True):
     features: int
     is_closed: bool
     limits: TableLimits
-    vchannels: list[msgspec.Raw]  # of _TABLES
-    deleted: list[int]
+    vchannels: list[msgspec.Raw]
+    deleted: set[int]
     sessions: list[msgspec.Raw]
     forgotten_tick: int
     open: list[msgspec.Raw]
@@ -56,7 +58,8 @@ class _Fold(msgspec.Struct, array_like=True):
     kept: list[msgspec.Raw] = []
 
 
-_TABLES: dict[str, Callable[[Any], Any]] = {  # a row of each: its key, and what it says
+# Each of these decodes one row of a table, as a key and a value.
+_TABLES: dict[str, Callable[[Any], Any]] = {
     "vchannels": msgspec.msgpack.Decoder(tuple[int, rows.Vchannel]).decode,
     "sessions": msgspec.msgpack.Decoder(tuple[str, rows.Session]).decode,
     "open": msgspec.msgpack.Decoder(tuple[int, rows.Txn]).decode,
@@ -66,10 +69,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {  # a row of each: its key, and what
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
 }
-_NAMES = {
-    FORMAT: tuple(one.name for one in fields(Fold)),
-    UNCOUNTED: tuple(one.name for one in fields(Fold))[:16],
-}
+_NAMES = {FORMAT: _Fold.__struct_fields__, UNCOUNTED: _Fold.__struct_fields__[:16]}
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -77,30 +77,34 @@ Done = TypeVar("Done")
 
 
 def encode_checkpoint(fold: Fold) -> bytes:
-    """The fold as bytes, with a digest; equal folds give equal bytes."""
+    """Encode a fold. Equal folds give equal bytes."""
     return _at_once(encoding(fold))
 
 
 def decode_checkpoint(data: bytes | memoryview, *, where: str = "checkpoint") -> Fold:
-    """Bytes as a fold.
+    """Decode a checkpoint.
 
-    Raises: Corrupt: not the bytes that were written. InvalidRequest: written by a newer version.
+    Raises:
+        Corrupt: these are not the bytes that were written.
+        InvalidRequest: a newer version wrote the checkpoint.
     """
     return _at_once(decoding(data, where=where))
 
 
 def encoding(fold: Fold) -> Generator[None, None, bytes]:
-    """``encode_checkpoint`` in steps; the fold must not change meanwhile."""
-    digest, parts = xxh3_128(), [b""]  # the first one is known last
+    """Do the work of ``encode_checkpoint`` in steps. The fold must not change meanwhile."""
+    # The header holds the digest, so its place is filled last.
+    digest, parts = xxh3_128(), [b""]
 
     def add(part: bytes) -> None:
         digest.update(part)
         parts.append(part)
 
+    stored = fold.checkpoint()
     version = UNCOUNTED if fold.counted_from < 0 else FORMAT
     add(_array_head(len(_NAMES[version])))
     for name in _NAMES[version]:
-        value = getattr(fold, name)
+        value = stored[name]
         if name not in _TABLES:
             add(_encode(to_wire(value)))
             continue
@@ -114,7 +118,7 @@ def encoding(fold: Fold) -> Generator[None, None, bytes]:
 
 
 def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generator[None, None, Fold]:
-    """``decode_checkpoint`` in steps. Raises: as it does."""
+    """Do the work of ``decode_checkpoint`` in steps, with the same errors."""
     view = memoryview(data)
     if len(view) < _BODY_AT or view[:4] != MAGIC:
         raise Corrupt(f"{where}: no checkpoint", where=where)
@@ -127,10 +131,10 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
         raise Corrupt(f"{where}: the checkpoint fails its checksum", where=where)
     try:
         wire = _decode(body)
-        values = {name: from_wire(getattr(wire, name)) for name in wire.__struct_fields__}
-        values["deleted"] = set(values["deleted"])
+        fold = Fold()
+        fold.restore(msgspec.structs.asdict(wire))
         for name, decode_row in _TABLES.items():
-            table = values[name] = {}
+            table = getattr(fold, name)
             for number, raw in enumerate(getattr(wire, name), 1):
                 key, row = decode_row(raw)
                 table[key] = from_wire(row)
@@ -138,11 +142,11 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
                     yield
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: checkpoint: {error}", where=where) from error
-    return Fold(**values)
+    return fold
 
 
 def digest_of(data: bytes | memoryview) -> str:
-    """Digest for CheckpointRef: 32 hex digits."""
+    """Return the digest that a ``CheckpointRef`` stores, as 32 hex digits."""
     return xxh3_128(data).hexdigest()
 
 
@@ -156,7 +160,7 @@ def _at_once(work: Generator[None, None, Done]) -> Done:
 
 
 def _array_head(count: int) -> bytes:
-    """How msgpack begins an array, as msgspec writes it."""
+    """Return the header of a msgpack array, in the form that msgspec writes."""
     if count < 16:
         return bytes((0x90 | count,))
     if count < 1 << 16:

@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from woodpecker.streaming.core import groups, offsets, tables, values
+from woodpecker.streaming.core import groups, offsets, values
+from woodpecker.streaming.core.tables import broadcasts, channels, producers, transactions
 
 
 class Position(msgspec.Struct, array_like=True):
@@ -122,12 +123,12 @@ class Group(msgspec.Struct, array_like=True):
 
 _ROWS: dict[type[Any], type[Any]] = {
     values.Position: Position,
-    tables.Result: Result,
-    tables.Verdict: Verdict,
-    tables.Session: Session,
-    tables.Txn: Txn,
-    tables.Vchannel: Vchannel,
-    tables.Place: Place,
+    producers.Result: Result,
+    producers.Verdict: Verdict,
+    producers.Session: Session,
+    transactions.Txn: Txn,
+    channels.Vchannel: Vchannel,
+    broadcasts.Place: Place,
     offsets.Offsets: Offsets,
     offsets.Written: Written,
     offsets.KafkaSession: KafkaSession,
@@ -141,10 +142,10 @@ _FLAT: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {  # of plain values:
     kind: attrgetter(*_ROWS[kind].__struct_fields__)
     for kind in (
         values.Position,
-        tables.Result,
-        tables.Txn,
-        tables.Vchannel,
-        tables.Place,
+        producers.Result,
+        transactions.Txn,
+        channels.Vchannel,
+        broadcasts.Place,
         offsets.Offsets,
         offsets.Written,
         groups.Member,

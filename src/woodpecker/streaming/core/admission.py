@@ -23,7 +23,8 @@ from msgspec import Struct, structs
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.tables import Result, Session, Txn
+from woodpecker.streaming.core.tables.producers import Result, Session
+from woodpecker.streaming.core.tables.transactions import Txn
 from woodpecker.streaming.settings import StreamSettings
 
 MIN_KEEP_ALIVE_MS, MAX_KEEP_ALIVE_MS = 1_000, 60_000
@@ -165,7 +166,7 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
     An id granted after all that was forgotten was never in the log: nothing of it was written.
     """
     who = f"producer {asked.producer!r}"
-    if asked.epoch > 0 or asked.grant_tick <= fold.forgotten_tick:
+    if asked.epoch > 0 or asked.grant_tick <= fold.sessions.forgotten_tick:
         return Refusal(
             kind=ErrorCode.EXPIRED,
             message=f"{who} was idle for so long that it was forgotten; whether sequence {asked.sequence} "
@@ -177,7 +178,7 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
         )
     if asked.sequence > 0:
         return _gap(asked, 0)
-    if not fold.has_room_for_session(tick):
+    if not fold.sessions.has_room(tick, fold.limits):
         return Refusal(
             kind=ErrorCode.LATER,
             message=f"{who}: {len(fold.sessions)} producers write here, and no more are taken now; try "

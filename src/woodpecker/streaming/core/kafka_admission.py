@@ -81,7 +81,7 @@ def _session(
         ):
             text = f"{who}: sequence {held_back[1]} was refused for the moment and comes first"
             return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
-        if not fold.has_room_for_kafka(tick):
+        if not fold.kafka_sessions.has_room(tick, fold.limits):
             text = f"{who}: {len(fold.kafka_sessions)} producers write here, no more are taken now"
             return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
         return None

@@ -25,7 +25,8 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.tables import Place, Verdict, order_of
+from woodpecker.streaming.core.tables.broadcasts import Place
+from woodpecker.streaming.core.tables.producers import Verdict, order_of
 from woodpecker.streaming.settings import StreamSettings
 
 OPEN, FORGOTTEN = "open", "forgotten"
@@ -68,7 +69,7 @@ def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
 
 def grant(fold: Fold, producer: str, *, tick: int) -> Grant | Refuse:
     """A named producer's next epoch: append the Grant, apply it; then ``granted`` says what to answer."""
-    if producer in fold.sessions or fold.has_room_for_session(tick):
+    if producer in fold.sessions or fold.sessions.has_room(tick, fold.limits):
         return Grant(producer=producer)
     refusal = Refusal(
         kind=ErrorCode.LATER,
@@ -167,11 +168,12 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
     known = fold.broadcasts.get((broadcast.id, vcid))
     if known is not None:
         return _written(fold, known)
-    if broadcast.id < max(fold.broadcast_floor, broadcast.floor):
+    floor = fold.broadcasts.broadcast_floor
+    if broadcast.id < max(floor, broadcast.floor):
         return _refuse(
             fold,
             ErrorCode.INVALID,
-            f"broadcast {broadcast.id} is below the floor {fold.broadcast_floor}: it is finished",
+            f"broadcast {broadcast.id} is below the floor {floor}: it is finished",
         )
     if vcid not in fold.vchannels:
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.tables import Vchannel
+from woodpecker.streaming.core.tables.channels import Vchannel
 
 
 def kept_from(channels: Iterable[Vchannel], *, aged: int, tail: int) -> int:

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.orders import (
     judge_trim,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.tables import Verdict
+from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.starts import channel_of

@@ -19,7 +19,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.orders import AttachedAs, Write, Written
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.tables import KEPT_VERDICTS, Verdict
+from woodpecker.streaming.core.tables.producers import KEPT_VERDICTS, Verdict
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 

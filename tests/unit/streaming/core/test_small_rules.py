@@ -8,7 +8,7 @@ from woodpecker.streaming.core.rates import Load, Mode, RateState, step
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.retention import kept_from, trim_point
-from woodpecker.streaming.core.tables import Vchannel
+from woodpecker.streaming.core.tables.channels import Vchannel
 from woodpecker.streaming.core.transactions import KEEP_ALIVE_OVER, TOO_OLD, Expiry
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 

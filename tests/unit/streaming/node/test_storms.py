@@ -71,7 +71,7 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
     rest = await load_checkpoint(cluster.admin, log, cluster.runtime)
     await fold_rest(log, rest, end, Progress())
     assert rest == whole
-    assert whole.ignored == 0
+    assert whole.open.ignored == 0
     if member.leader.sequencer.fold.next_seq == end:
         assert member.leader.sequencer.fold == whole
 

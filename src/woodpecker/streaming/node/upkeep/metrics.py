@@ -78,7 +78,7 @@ class Counts:
         for name, value in (
             (Gauge.STREAM_RATE_STATE, _MODES[rate.mode]),
             (Gauge.STREAM_TXN_OPEN, len(fold.open)),
-            (Gauge.STREAM_TXN_IGNORED, fold.ignored),
+            (Gauge.STREAM_TXN_IGNORED, fold.open.ignored),
             (Gauge.STREAM_LOW_LAG, fold.next_seq - fold.low),
             (Gauge.STREAM_TICK_AHEAD, max(0, ticks.last - now_us) / 1000),
             (Gauge.STREAM_UNCHECKPOINTED, unsaved_bytes),

@@ -108,7 +108,7 @@ class Restoring:
         moved = sorted(name for name, group in groups.items() if group != fold.groups[name])
         if not moved:
             return
-        fold.groups = groups
+        fold.groups.update(groups)
         token = self._runtime.token()
         index.cut(fold)
         await index.save(fold, earliest=await log.earliest(), token=token)

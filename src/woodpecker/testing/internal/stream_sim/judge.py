@@ -209,8 +209,8 @@ class Judge:
             self._town.fail("S5", f"{name}: {folds[0].open} is never decided")
         if any(fold != folds[0] for fold in folds):
             self._town.fail("S8", f"{name}: its checkpoints and the rest are not the same")
-        if folds[0].ignored:
-            self._town.fail("S5", f"{name}: {folds[0].ignored} verdicts came after others")
+        if ignored := folds[0].open.ignored:
+            self._town.fail("S5", f"{name}: {ignored} verdicts came after others")
 
 
 async def _folds(records: StreamRecords, log: Log) -> list[Fold]:

@@ -29,6 +29,7 @@ from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kafka_admission import Again
 from woodpecker.streaming.core.records import CheckpointsRecord
+from woodpecker.streaming.core.tables.producers import ProducerTable
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.core.values import Position
@@ -70,7 +71,7 @@ def stream_repeats_are_new() -> Patches:
 
     return [
         (admission, "_known", forgetful),
-        (Fold, "_check_session", lambda *_: None),
+        (ProducerTable, "mismatch", lambda *_: None),
     ]
 
 
@@ -138,7 +139,8 @@ def stream_checkpoints_without_sessions() -> Patches:
 
     def poor(fold: Fold) -> Generator[None, None, bytes]:
         fold = fold.copy()
-        fold.sessions, fold.open = {}, {}
+        fold.sessions.clear()
+        fold.open.clear()
         work: Generator[None, None, bytes] = encode(fold)
         return work
 

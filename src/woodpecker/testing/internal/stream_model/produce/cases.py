@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.streaming.core.batch_meta import TableLimits
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.produce import mutants
 from woodpecker.testing.internal.stream_model.produce.model import ProduceModel
@@ -117,11 +118,25 @@ PRODUCE = cases.Part(
         _mutant("the sequence of a batch that was cut is used again", ANEW, ends_after_cut=False),
         _mutant("an unknown batch is told not written", NAMES, unknown_stays=False),
         _mutant("produce names the channel, not the vcid", DELETES, by_vcid=False),
-        _mutant("deleted channels are not remembered", DELETES, new_fold=mutants.ForgetsDeleted),
+        _mutant(
+            "deleted channels are not remembered",
+            DELETES,
+            new_fold=Fold(vchannels=mutants.ForgetsDeleted()).copy,
+        ),
         _mutant("a late first batch is taken as new", EVICTS, judge=mutants.late_first_batch),
-        _mutant("a session is forgotten while it is young", EVICTS, new_fold=mutants.ForgetsYoung),
-        _mutant("epochs are counted", NAMES_EVICTED, new_fold=mutants.CountedEpochs),
-        _mutant("an abort after the commit wins", COMMITS, new_fold=mutants.LateAborts),
+        _mutant(
+            "a session is forgotten while it is young",
+            EVICTS,
+            new_fold=Fold(sessions=mutants.ForgetsYoung()).copy,
+        ),
+        _mutant(
+            "epochs are counted",
+            NAMES_EVICTED,
+            new_fold=Fold(sessions=mutants.CountedEpochs()).copy,
+        ),
+        _mutant(
+            "an abort after the commit wins", COMMITS, new_fold=Fold(open=mutants.LateAborts()).copy
+        ),
         _mutant("readers judge expiry", COMMITS_SLOWLY, readers_expire=True),
         _mutant("a read point without proof", READS, proves_ownership=False),
     ),

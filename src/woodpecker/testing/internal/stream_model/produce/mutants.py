@@ -5,9 +5,11 @@ from __future__ import annotations
 from msgspec import structs
 
 from woodpecker.streaming.core.admission import Asked, Refuse, gone
-from woodpecker.streaming.core.batch_meta import BatchMeta
+from woodpecker.streaming.core.batch_meta import BatchMeta, TableLimits
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.tables import order_of
+from woodpecker.streaming.core.tables.channels import ChannelTable
+from woodpecker.streaming.core.tables.producers import ProducerTable, order_of
+from woodpecker.streaming.core.tables.transactions import TransactionTable
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_model.produce.rules import Claim, Verdict, judged
 
@@ -35,7 +37,7 @@ def transaction_first(fold: Fold, asked: Asked, tick: int) -> Verdict:
 def late_first_batch(fold: Fold, asked: Asked, tick: int) -> Verdict:
     """Nobody remembers that sessions were forgotten."""
     fold = fold.copy()
-    fold.forgotten_tick = -1
+    fold.sessions.forgotten_tick = -1
     return judged(fold, asked, tick)
 
 
@@ -48,41 +50,46 @@ def gaps_admitted(fold: Fold, asked: Asked, tick: int) -> Verdict:
     return judged(fold, asked, tick)
 
 
-class CountedEpochs(Fold):
+class CountedEpochs(ProducerTable):
     """An epoch is one more than the one before, if that is known."""
 
-    def _grant(self, meta: BatchMeta, producer: str) -> None:
-        known = self.sessions.get(producer)
-        super()._grant(meta, producer)
+    def grant(self, meta: BatchMeta, producer: str, limits: TableLimits) -> None:
+        known = self.get(producer)
+        super().grant(meta, producer, limits)
         epoch = 1 if known is None else known.epoch + 1
-        self.sessions[producer] = structs.replace(self.sessions[producer], epoch=epoch)
+        self[producer] = structs.replace(self[producer], epoch=epoch)
 
 
-class ForgetsYoung(Fold):
+class ForgetsYoung(ProducerTable):
     """A full table forgets whoever was idle longest, however short that was."""
 
-    def _evictable(self, tick: int) -> str | None:
-        return next(iter(self.sessions), None) if tick >= 0 else None
+    def _evictable(self, tick: int, limits: TableLimits) -> str | None:
+        return next(iter(self), None) if tick >= 0 else None
 
 
-class LateAborts(Fold):
+class LateAborts(TransactionTable):
     """An abort that comes after the commit wins."""
 
-    def _decide(self, txn_id: int, *, position: Position | None = None, reason: str = "") -> None:
-        txn = self.open.get(txn_id)
-        super()._decide(txn_id, position=position, reason=reason)
+    def decide(
+        self,
+        txn_id: int,
+        sessions: ProducerTable,
+        position: Position | None = None,
+        reason: str = "",
+    ) -> None:
+        txn = self.get(txn_id)
+        super().decide(txn_id, sessions, position, reason)
         if txn is None:
             return
-        session = self.sessions[txn.producer]
+        session = sessions[txn.producer]
         verdicts = {order_of(verdict): verdict for verdict in session.verdicts}
-        self.sessions[txn.producer] = structs.replace(session, verdicts=tuple(verdicts.values()))
+        sessions[txn.producer] = structs.replace(session, verdicts=tuple(verdicts.values()))
         if position is not None:
-            self.open[txn_id] = txn
+            self[txn_id] = txn
 
 
-class ForgetsDeleted(Fold):
+class ForgetsDeleted(ChannelTable):
     """A deleted channel leaves nothing behind."""
 
-    def apply(self, meta: BatchMeta) -> None:
-        super().apply(meta)
-        self.deleted = set()
+    def delete(self, vcid: int) -> None:
+        self.pop(vcid, None)

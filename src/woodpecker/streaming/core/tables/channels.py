@@ -1,0 +1,67 @@
+"""The channels of a log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from woodpecker.streaming.core.batch_meta import BatchMeta, Create
+from woodpecker.streaming.core.tables.base import Table
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Vchannel:
+    """One channel as its log knows it. ``seq`` and ``tick`` are those of its ``Create`` record."""
+
+    name: str
+    seq: int
+    tick: int
+    trim_before: int = 0
+    retention_age_s: int | None = None
+    retention_bytes: int | None = None
+
+
+class ChannelTable(Table[int, Vchannel]):
+    """Holds the existing channels by vcid, and the vcids of the deleted ones.
+
+    Deleted vcids are remembered forever [C11]. Otherwise a delayed order to create the channel
+    would bring it back, and only its old producers would know about it.
+    """
+
+    def __init__(
+        self, rows: Mapping[int, Vchannel] | None = None, deleted: Iterable[int] = ()
+    ) -> None:
+        super().__init__(rows or ())
+        self.deleted = set(deleted)
+
+    def create(self, meta: BatchMeta, create: Create) -> bool:
+        """Add the channel unless it exists or was deleted. Return whether it was added."""
+        vcid = meta.column.vcid
+        if vcid in self or vcid in self.deleted:
+            return False
+        self[vcid] = Vchannel(
+            name=create.name,
+            seq=meta.seq,
+            tick=meta.tick,
+            retention_age_s=create.retention_age_s,
+            retention_bytes=create.retention_bytes,
+        )
+        return True
+
+    def delete(self, vcid: int) -> None:
+        """Remove the channel for good."""
+        self.pop(vcid, None)
+        self.deleted.add(vcid)
+
+    def trim(self, vcid: int, before: int) -> bool:
+        """Move the channel's trim point forward to ``before``. Return whether it moved."""
+        channel = self.get(vcid)
+        if channel is None or before <= channel.trim_before:
+            return False
+        self[vcid] = replace(channel, trim_before=before)
+        return True
+
+    def set_retention(self, vcid: int, age_s: int | None) -> None:
+        """Change how long the channel keeps messages. None means forever."""
+        if vcid in self:
+            self[vcid] = replace(self[vcid], retention_age_s=age_s)

@@ -1,0 +1,45 @@
+"""The sessions of idempotent Kafka producers."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
+from woodpecker.streaming.core.offsets import KafkaSession, went_on
+from woodpecker.streaming.core.tables.base import Table
+
+
+class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
+    """Holds the sessions by (vcid, producer id), longest idle first.
+
+    An evicted session leaves no trace, so its producer may continue at any sequence number.
+    """
+
+    def add_batch(self, meta: BatchMeta, records: Records, limits: TableLimits) -> None:
+        """Record the batch in its session, if its producer is idempotent."""
+        if records.producer < 0:
+            return
+        key = meta.column.vcid, records.producer
+        session = self.pop(key, None)
+        if session is None:
+            self._make_room(meta.tick, limits)
+        self[key] = went_on(session, meta, records)
+
+    def drop_channel(self, vcid: int) -> None:
+        """Remove the sessions in a deleted channel."""
+        for key in [key for key in self if key[0] == vcid]:
+            del self[key]
+
+    def has_room(self, tick: int, limits: TableLimits) -> bool:
+        """Return whether a batch at ``tick`` may introduce a producer that is new in its channel."""
+        if len(self) < limits.sessions:
+            return True
+        return next(iter(self.values())).last_tick < tick - limits.session_young_us
+
+    def _make_room(self, tick: int, limits: TableLimits) -> None:
+        """Evict the expired sessions, and the longest idle ones while the table is full."""
+        while self:
+            key, idlest = next(iter(self.items()))
+            age_us = tick - idlest.last_tick
+            must_yield = len(self) >= limits.sessions and age_us > limits.session_young_us
+            if age_us <= limits.session_forget_us and not must_yield:
+                return
+            del self[key]
