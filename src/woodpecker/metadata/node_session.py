@@ -1,20 +1,16 @@
-"""The hold of one process on the record of its LogStore node: registered once, then a beat every second or two.
+"""The session of a LogStore node: it registers the node's record and then sends heartbeats.
 
-Where the store says itself who lives (``presence.py``), the record is read instead, and written when it has news.
-Where each write costs money a beat comes every ten seconds, once nobody is left who would take that for silence.
+A node starts in this order. It calls ``look``, decides whether its disk is the newest one, stores
+its boot number durably, and then calls ``register`` and ``start``. The token in the record shows
+which process the record belongs to.
 
-Order of a start: ``look`` -> the node decides whether its disk is the newest one, and writes its boot number
-durably -> ``register`` -> ``start``. All writes are compare-and-swaps, decided by what the record then shows:
-the token in it is that of this process, or the record belongs to somebody else.
-
-An outage of the metadata store ends nothing: the node goes on, and the beat with it. Only a record that
-is another process's ends the session, and with it, through ``on_lost``, the node.
+If the store has leases (``presence.py``), a heartbeat reads the record and writes it only when
+there is news. If each write costs money, heartbeats slow down to one every ten seconds, as soon as
+all watchers understand that.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
@@ -25,33 +21,32 @@ from woodpecker.codec import keys
 from woodpecker.codec.records import encode_node
 from woodpecker.core.membership import Load, NodeRecord, NodeState, beaten, is_news
 from woodpecker.core.node_disk import Progress
-from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.errors import Conflict
 from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.beats import beat_until_lost
+from woodpecker.metadata.beats import Heartbeat
 from woodpecker.metadata.node_records import PRESENCE_MS, NodeRecords, StoredNode
 from woodpecker.metadata.presence import Presence
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
 
 BEAT_MS = 1_500.0
 SLOW_BEAT_MS = 10_000.0
 ASK_SLOW_MS = 60_000.0
-RETRY_FIRST_MS, RETRY_LIMIT_MS = 200.0, 2_000.0
-GOODBYE_S = 3.0
-
-_log = logging.getLogger("woodpecker.logstore")
 
 
-class NodeSession:
-    """See the module. One event loop.
+class NodeSession(Heartbeat[NodeRecord]):
+    """Registers a LogStore node and keeps its record fresh. Use it on one event loop.
 
     Args:
-        report: what the node holds, asked for with every beat; must be cheap.
-        on_state: an administrator (or, for DRAINED, the node itself) has changed what is to be done.
-        on_lost: the record is another process's: stop at once. Called once, with the reason.
-        beat_ms: between beats, on average.
-        may_slow: whether all who may watch understand slow beats; asked once a minute until it says yes.
+        report: returns what the node holds. Every heartbeat calls it, so it must be cheap.
+        on_state: is called when an administrator changes the node's state, or a drain finishes.
+        on_lost: is called once, with the reason, if the record is lost. The node must then stop.
+        beat_ms: the average time between heartbeats.
+        may_slow: says whether all watchers understand slow heartbeats. It is asked once a minute
+            until it says yes.
     """
+
+    LOG = logging.getLogger("woodpecker.logstore")
+    RETRY_FIRST_MS, RETRY_LIMIT_MS = 200.0, 2_000.0
 
     def __init__(
         self,
@@ -65,35 +60,18 @@ class NodeSession:
         beat_ms: float = BEAT_MS,
         may_slow: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
+        presence = Presence(store, keys.node_alive(node), PRESENCE_MS)
+        super().__init__(runtime, presence, f"node {node}", on_lost)
         self._records = NodeRecords(store, runtime)
         self._url = store.url
-        self._runtime = runtime
         self._node = node
         self._report = report
         self._on_state = on_state
-        self._on_lost = on_lost
         self._beat_ms = beat_ms
         self._may_slow = may_slow
         self._ask_slow_ms = -math.inf
         self._token = runtime.token()
-        self._presence = Presence(store, keys.node_alive(node), PRESENCE_MS)
         self.progress: Progress = ("", 0)  # of the node's journal, as ``look`` has found it
-        self._record: NodeRecord | None = None
-        self._version = ""
-        self._is_unsure = False  # what was written last may have taken effect, or the version moved
-        self._beaten_ms = 0.0
-        self._task: asyncio.Task[None] | None = None
-
-    @property
-    def record(self) -> NodeRecord:
-        """The record as last written or read."""
-        assert self._record is not None, "not registered"
-        return self._record
-
-    @property
-    def beat_age_ms(self) -> float:
-        """Time since the last beat that was surely written; grows while the metadata store is away."""
-        return self._runtime.monotonic_ms() - self._beaten_ms
 
     async def look(self, boot: int) -> int:
         """The boot number in the node's record, 0 if it never registered.
@@ -141,24 +119,19 @@ class NodeSession:
             started_at_ms=self._runtime.now_us() // 1000,
             beat_ms=int(self._beat_ms),
         )
-        self._adopt(await self._records.change(self._node, partial(self._registered, mine)))
+        seen = await self._records.change(self._node, partial(self._registered, mine))
+        self._record, self._version = seen.record, seen.version
+        self._proven_ms = self._runtime.monotonic_ms()
         self._on_state(self.record.state)
         return self.record.state
 
     def start(self) -> None:
-        """Begin to beat."""
+        """Start sending heartbeats."""
         self._task = self._runtime.spawn(self._run(), f"session of node {self._node}")
 
     async def stop(self) -> None:
-        """Say goodbye, if the metadata store answers soon: placement then skips the node at once."""
-        await cancel_and_wait(self._task)
-        self._task = None
-        if self._record is None:
-            return
-        with contextlib.suppress(WoodpeckerError, TimeoutError):
-            async with asyncio.timeout(GOODBYE_S):
-                await self._say_goodbye()
-                await self._presence.end()
+        """Mark the node as down if the store answers soon, so that placement skips it at once."""
+        await self._stop(_goodbye, check=False)
 
     # --- registering ---
 
@@ -196,50 +169,24 @@ class NodeSession:
             mine = replace(mine, state=found.state, beat=found.beat)
         return beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
 
-    def _adopt(self, seen: StoredNode) -> None:
-        self._record, self._version = seen.record, seen.version
-        self._is_unsure = False
-        self._beaten_ms = self._runtime.monotonic_ms()
+    # --- heartbeats ---
 
-    # --- beating ---
-
-    async def _run(self) -> None:
-        lost = await beat_until_lost(
-            self._runtime,
-            self._beat,
-            what=f"node {self._node}",
-            beat_ms=lambda: self.record.beat_ms,
-            retry_first_ms=RETRY_FIRST_MS,
-            retry_limit_ms=RETRY_LIMIT_MS,
-            log=_log,
-        )
-        self._on_lost(lost)
+    def _interval_ms(self) -> float:
+        return self.record.beat_ms
 
     async def _beat(self) -> str | None:
-        """Write the next beat if need be; returns why the record is lost, or None. Raises: try again."""
-        await self._look_at_pace()
+        await self._adjust_interval()
         is_present = await self._presence.show(encode_node(self.record))
-        while True:
-            began_ms = self._runtime.monotonic_ms()
-            lost = await self._look_again() if self._is_unsure or is_present else None
-            if lost is not None:
-                return lost
-            mine = replace(self.record, beat_ms=int(self._beat_ms))
-            full = beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
-            if is_present and not is_news(self.record, full):
-                self._beaten_ms = began_ms
-                return None
-            self._is_unsure = True
-            try:
-                version = await self._records.put(full, expect=self._version)
-            except Conflict:
-                continue  # an administrator wrote, or another process of this node
-            self._take_over_state(full)
-            self._adopt(StoredNode(record=full, version=version))
-            return None
 
-    async def _look_at_pace(self) -> None:
-        """The next record says how long others are to wait for the one after it."""
+        def renewed(record: NodeRecord) -> NodeRecord | None:
+            mine = replace(record, beat_ms=int(self._beat_ms))
+            full = beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
+            return None if is_present and not is_news(record, full) else full
+
+        return await self._write(renewed, reload=self._is_unsure or is_present)
+
+    async def _adjust_interval(self) -> None:
+        """Slow down if that is allowed now. The next record tells the watchers the new interval."""
         now_ms = self._runtime.monotonic_ms()
         if self._may_slow is None or now_ms < self._ask_slow_ms + ASK_SLOW_MS:
             return
@@ -248,8 +195,7 @@ class NodeSession:
             self._may_slow = None
             self._beat_ms = SLOW_BEAT_MS
 
-    async def _look_again(self) -> str | None:
-        """Read the record and go on from it, if it still is ours."""
+    async def _reload(self) -> str | None:
         seen = await self._records.load(self._node)
         if seen is None:
             return (
@@ -260,23 +206,21 @@ class NodeSession:
                 f"another process runs as this node: boot {seen.record.boot} at "
                 f"{seen.record.address}, this one is boot {self.record.boot}"
             )
-        self._take_over_state(seen.record)
-        self._record, self._version, self._is_unsure = seen.record, seen.version, False
+        self._adopt(seen.record, seen.version)
         return None
 
-    def _take_over_state(self, now: NodeRecord) -> None:
-        if now.state is not self.record.state:
-            _log.info("node %s is %s", self._node, now.state)
-            self._record = replace(self.record, state=now.state)
-            self._on_state(now.state)
+    async def _put(self, record: NodeRecord) -> str:
+        version = await self._records.put(record, expect=self._version)
+        self._proven_ms = self._runtime.monotonic_ms()
+        return version
 
-    async def _say_goodbye(self) -> None:
-        while True:
-            gone = replace(self.record, is_up=False, beat=self.record.beat + 1)
-            try:
-                await self._records.put(gone, expect=self._version)
-            except Conflict:
-                if await self._look_again() is not None or not self.record.is_up:
-                    return
-            else:
-                return
+    def _adopt(self, record: NodeRecord, version: str) -> None:
+        before = self._record
+        super()._adopt(record, version)
+        if before is not None and record.state is not before.state:
+            self.LOG.info("node %s is %s", self._node, record.state)
+            self._on_state(record.state)
+
+
+def _goodbye(record: NodeRecord) -> NodeRecord | None:
+    return replace(record, is_up=False, beat=record.beat + 1) if record.is_up else None
