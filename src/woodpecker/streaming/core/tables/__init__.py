@@ -8,7 +8,3 @@ To add a table:
 
 Copying, comparing and checkpointing then work without further code.
 """
-
-from woodpecker.streaming.core.tables.producers import Result
-
-__all__ = ["Result"]

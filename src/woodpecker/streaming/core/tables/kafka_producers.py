@@ -29,7 +29,7 @@ class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
             del self[key]
 
     def has_room(self, tick: int, limits: TableLimits) -> bool:
-        """Return whether a batch at ``tick`` may introduce a producer that is new in its channel."""
+        """Return whether a batch at ``tick`` may start a new session."""
         if len(self) < limits.sessions:
             return True
         return next(iter(self.values())).last_tick < tick - limits.session_young_us

@@ -29,7 +29,7 @@ from woodpecker.streaming.core.admission import (
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.tables import Result
+from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
