@@ -10,14 +10,19 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from typer.testing import CliRunner
+
 import woodpecker as wp
+from woodpecker.cli.main import app
 from woodpecker.client.writer import LogWriter
 
 SRC = Path(__file__).resolve().parents[2] / "src"
@@ -46,6 +51,24 @@ def command(
     )
     assert done.returncode == code, (args, done.returncode, done.stderr.decode())
     return done.stdout if code == 0 else done.stderr
+
+
+_stdout_in_use = threading.Lock()
+
+
+def quick_command(*args: str, stdin: bytes = b"", code: int = 0) -> bytes:
+    """Like ``command``, but in this process where it can be, which saves a second of CPU time."""
+    # The runner replaces sys.stdout, so only one command at a time can use it.
+    if stdin or code or not _stdout_in_use.acquire(blocking=False):
+        return command(*args, stdin=stdin, code=code)
+    try:
+        # A command starts an event loop, which it cannot do in the thread of the test's loop.
+        with ThreadPoolExecutor(1) as thread:
+            done = thread.submit(CliRunner().invoke, app, args).result()
+    finally:
+        _stdout_in_use.release()
+    assert done.exit_code == 0, (args, done.exit_code, done.stderr, done.exception)
+    return done.stdout_bytes
 
 
 class Process:

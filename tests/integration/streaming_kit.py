@@ -9,7 +9,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from tests.integration.cluster_kit import COMMAND, clean_env, command
+from tests.integration.cluster_kit import COMMAND, clean_env, quick_command
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
@@ -83,7 +83,7 @@ def up(directory: Path) -> Serving:
 
 def run(store: Path, *args: str, stdin: bytes = b"") -> str:
     """A command on that store; its output."""
-    return command("--store", str(store), *args, stdin=stdin).decode()
+    return quick_command("--store", str(store), *args, stdin=stdin).decode()
 
 
 async def payloads(channel: Channel) -> list[bytes]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.cluster_kit import clean_env, command
+from tests.integration.cluster_kit import clean_env, command, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.unit.cli.kit import Cli
 
@@ -40,7 +40,7 @@ class Cluster:
 
     async def shell(self, *args: str, code: int = 0, stdin: bytes = b"") -> str:
         words = ("--store", self.store, *args)
-        return (await asyncio.to_thread(command, *words, code=code, stdin=stdin)).decode()
+        return (await asyncio.to_thread(quick_command, *words, code=code, stdin=stdin)).decode()
 
     async def nodes(self) -> list[tuple[str, str, bool]]:
         found = json.loads(await self.shell("--output", "json", "node", "list"))

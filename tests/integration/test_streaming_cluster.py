@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.cluster_kit import DevCluster, Process, command, dev_cluster
+from tests.integration.cluster_kit import DevCluster, Process, dev_cluster, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
 
 from woodpecker.app.streaming import connect
@@ -26,7 +26,7 @@ async def cluster(tmp_path: Path):
 
 async def shell(cluster: DevCluster, *args: str) -> str:
     """A command on the cluster."""
-    done = await asyncio.to_thread(command, "--store", cluster.url, "--output", "json", *args)
+    done = await asyncio.to_thread(quick_command, "--store", cluster.url, "--output", "json", *args)
     return done.decode()
 
 

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import hashlib
 import json
-from concurrent.futures import ThreadPoolExecutor
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
-from tests.integration.cluster_kit import command
+from tests.integration.cluster_kit import quick_command
 
 TIMEOUT_S = 60
 GROUPS = ("billing", "shop.mailer")
@@ -30,15 +29,13 @@ def login(address, credential):
 
 def ask(store, *words):
     """The JSON document of a command."""
-    return json.loads(command("--store", str(store), "--output", "json", *words))
+    return json.loads(quick_command("--store", str(store), "--output", "json", *words))
 
 
 def contents_of(store, options):
     """The channels, subscriptions, users and quotas, every record and every committed offset."""
     commands = ["channel list", "subscription list shop.events", "user list", "quota list"]
-    with ThreadPoolExecutor() as pool:
-        documents = pool.map(lambda line: ask(store, *line.split()), commands)
-        found = dict(zip(commands, documents, strict=True))
+    found = {line: ask(store, *line.split()) for line in commands}
     for subscription in found["subscription list shop.events"]:
         # The age of a backlog depends on the day of the test.
         del subscription["lag"]["seconds"]
