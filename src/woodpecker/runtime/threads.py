@@ -50,7 +50,7 @@ class Threads:
             if self._count == self._limit:
                 return
             self._count += 1
-        threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+        self._start_thread()
 
     async def run(self, work: Callable[[], T], discard: Callable[[T], object] | None = None) -> T:
         """Result of ``work``, done in a thread.
@@ -79,9 +79,19 @@ class Threads:
         except Empty:
             work = self._wait()
         if work is None:
-            with self._lock:
-                self._count -= 1
+            self._leave()
         return work
+
+    def _leave(self) -> None:
+        """End this thread. Work that came while it still counted gets a successor."""
+        with self._lock:
+            if self._queue.empty() or self._count > 1:
+                self._count -= 1
+                return
+        self._start_thread()
+
+    def _start_thread(self) -> None:
+        threading.Thread(target=self._serve, name=self._name, daemon=True).start()
 
     def _wait(self) -> Work | None:
         with self._lock:
