@@ -1,7 +1,8 @@
-"""From an offset to record batches: out of the tail buffer, or out of the log.
+"""Turns an offset into the record batches of a Fetch response.
 
-Only batches that say an offset deliver anything. A transaction is delivered where its commit stands, so its bodies
-are gathered there.
+``ChannelReader`` supplies the log batches. Each one that delivers messages carries its first offset
+(C34), and a native transaction has its offsets at its commit. Kafka's own batches are returned as
+they were stored, and native messages are packed into new ones.
 """
 
 from __future__ import annotations
@@ -13,29 +14,26 @@ from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import View
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.streaming.core.assembly import Delivery
-from woodpecker.streaming.core.assembly import Piece as Part
-from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Records
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.channel_reader import ChannelReader, delivery_of
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
-
-SLOTS_A_TURN = 1000  # looked at before others have their turn
 
 
 @dataclass(slots=True, kw_only=True)
 class Found:
-    """Batches found so far, from the one that holds ``next`` on."""
+    """Collects the batches of one response. ``next`` is the first offset that is still missing."""
 
-    next: int  # offset
+    next: int
     max_bytes: int
     batches: list[StoredBatch] = field(default_factory=list)
     size_bytes: int = 0
 
     def add(self, batch: StoredBatch) -> bool:
-        """Take the next one; whether there is room for more. The first one always goes."""
+        """Add a batch if it fits or is the first, and return whether there is room for more."""
         if self.batches and self.size_bytes + len(batch.data) > self.max_bytes:
             return False
         self.batches.append(batch)
@@ -45,7 +43,7 @@ class Found:
 
 
 class BatchFetcher:
-    """Reads one channel of one life."""
+    """Finds the record batches of one partition by offset, in the tail buffer or in the log."""
 
     def __init__(self, leader: PchannelLeader, view: View, epoch_base: int) -> None:
         self._leader = leader
@@ -54,11 +52,14 @@ class BatchFetcher:
 
     @property
     def end(self) -> int:
-        """The offset after all that is acknowledged."""
+        """The high watermark, which is the offset after the last acknowledged message."""
         return self._view.end
 
     async def at_tail(self, found: Found) -> bool:
-        """Take what is remembered of the tail; False: look for ``found.next`` from further back."""
+        """Add the newest batches, whose slots the view remembers, without scanning for them.
+
+        Return False if ``found.next`` is older than those and needs ``from_log``.
+        """
         while found.next < self._view.end:
             slots, before = self._view.recent(found.next), found.next
             if slots is None:
@@ -67,7 +68,7 @@ class BatchFetcher:
                 try:
                     slot = self._leader.tail.read(number)
                 except KeyError:
-                    return False  # evicted
+                    return False
                 if slot is None or slot.number != number or not isinstance(slot.content, LogBatch):
                     return False
                 if _holds(slot.content.meta, found.next) and not await self._take(
@@ -79,9 +80,10 @@ class BatchFetcher:
         return True
 
     async def from_log(self, found: Found, begin: Place, until_ms: float) -> Place:
-        """Take what is at or after ``begin``. Returns: where to go on: the rest is far, or there was no time.
+        """Scan from ``begin`` until batches are found or time is up, and return where to resume.
 
-        Raises: OutOfRange and the like.
+        Raises:
+            OutOfRange: The log was trimmed. Other errors of the log pass through as well.
         """
         leader, end = self._leader, self._view.end
         reached = begin
@@ -98,20 +100,25 @@ class BatchFetcher:
         return reached
 
     async def first_offset(self, seq: int, known: Place) -> int:
-        """Of the first message in a batch that begins at ``seq`` or later; ``known``: a later place."""
-        count = 0  # from before offsets were counted
-        async for piece in self._pieces(seq):
-            meta = piece.meta
-            if meta.seq >= known[0]:
-                break
-            if meta.column.offset >= 0:
-                return meta.column.offset - count
-            if meta.seq < self._leader.sequencer.fold.counted_from:
-                count += delivered(meta.column.body, meta.count)
+        """Return the offset of the first message in a batch that begins at ``seq`` or later.
+
+        Messages from before offsets were counted are counted backwards from the next batch that has
+        an offset, or from ``known``, which is a later place.
+        """
+        count = 0
+        async for pieces in ChannelReader(self._leader, self._view.vcid, seq).scan():
+            for piece in pieces:
+                meta = piece.meta
+                if meta.seq >= known[0]:
+                    return known[1] - count
+                if meta.column.offset >= 0:
+                    return meta.column.offset - count
+                if meta.seq < self._leader.sequencer.fold.counted_from:
+                    count += delivered(meta.column.body, meta.count)
         return known[1] - count
 
     async def seq_of(self, offset: int, begin: Place) -> int:
-        """Where the batch begins that holds ``offset``, looked for from ``begin`` on; the tail, if there is none."""
+        """Scan from ``begin`` for the batch that holds ``offset``. Return its seq, or the tail."""
         seq = begin[0]
         async for pieces, (end, _) in self._stretches(begin):
             seq = end
@@ -121,59 +128,28 @@ class BatchFetcher:
         return seq
 
     async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[LogBatch], Place]]:
-        """Batches of the channel from a place on that deliver something, and the place behind each stretch.
+        """Yield the batches that deliver messages, in stretches, each with the place after it.
 
-        Those from before offsets were counted get theirs.
+        Batches from before offsets were counted are given their offsets on the way.
         """
         seq, offset = place
-        async for pieces, end in self._own(seq):
+        reader = ChannelReader(self._leader, self._view.vcid, seq)
+        async for pieces in reader.scan():
             numbered = []
             for piece in pieces:
                 meta = piece.meta
                 if meta.seq < self._leader.sequencer.fold.counted_from:
                     if not delivered(meta.column.body, meta.count):
                         continue
-                    piece = piece.at_offset(offset)  # noqa: PLW2901  the same one
+                    piece = piece.at_offset(offset)  # noqa: PLW2901
                 elif meta.column.offset < 0:
                     continue
                 numbered.append(piece)
                 _, offset = _after(piece.meta)
-            yield numbered, (end, offset)
-
-    async def _pieces(self, seq: int) -> AsyncIterator[LogBatch]:
-        async for pieces, _ in self._own(seq):
-            for piece in pieces:
-                yield piece
-
-    async def _own(self, seq: int) -> AsyncIterator[tuple[Sequence[LogBatch], int]]:
-        """Batches of the channel from ``seq`` on up to what is acknowledged, and the seq behind each stretch."""
-        leader, vcid = self._leader, self._view.vcid
-        while seq < leader.sequencer.acked:
-            number = leader.tail.attach(seq)
-            if number is None:
-                run = await leader.runs.at(seq, leader.sequencer.acked)
-                leader.runs.use(vcid, run)
-                yield run.of(vcid, seq), run.end
-                seq = run.end
-                continue
-            pieces: list[LogBatch] = []
-            try:
-                for _ in range(SLOTS_A_TURN):
-                    slot = leader.tail.read(number)
-                    if slot is None:
-                        break
-                    if isinstance(slot.content, LogBatch):
-                        seq = slot.content.meta.end
-                        if slot.vcid == vcid:
-                            pieces.append(slot.content)
-                    number = slot.number + 1
-            except KeyError:
-                pass  # evicted meanwhile: from the log
-            yield pieces, seq
-
-    # --- inside ---
+            yield numbered, (reader.assembly.next_seq, offset)
 
     async def _take(self, found: Found, piece: LogBatch) -> bool:
+        """Add what the batch delivers to ``found``, and return whether there is room for more."""
         meta = piece.meta
         column, body = meta.column, meta.column.body
         epoch = self._epoch_base + column.term
@@ -181,48 +157,17 @@ class BatchFetcher:
         if isinstance(body, Records):
             data: bytes | memoryview = piece.messages.payloads[0]
         else:
-            pieces = [piece]
-            if isinstance(body, Data) and body.txn >= 0:
-                pieces = await self._bodies(meta, body)
-            data = self._packed(pieces, meta, count, epoch)
+            whole = whole_of(await delivery_of(self._leader, piece))
+            if len(whole.messages) != count:
+                where = f"seq {meta.seq}"
+                text = f"{len(whole.messages)} messages at {where}, counted are {count}"
+                raise Corrupt(text, where=where)
+            data = batch_of(
+                whole.messages, offset=column.offset, ticks=whole.ticks, leader_epoch=epoch
+            )
         return found.add(
             StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
         )
-
-    def _packed(self, pieces: Sequence[LogBatch], last: BatchMeta, count: int, epoch: int) -> bytes:
-        """Messages of a plain batch or transaction as one; ``last``: what delivers them."""
-        body = last.column.body
-        is_txn = isinstance(body, Data) and body.txn >= 0
-        delivery = Delivery(
-            pieces=tuple(Part(meta=piece.meta, content=piece) for piece in pieces),
-            seq=last.end - 1 if is_txn else last.seq,
-            tick=last.last_tick if is_txn else last.tick,
-            count=count,
-            low=last.column.low,
-            term=last.column.term,
-            is_txn=is_txn,
-            is_joined=isinstance(body, Data) and body.join,
-        )
-        whole = whole_of(delivery)
-        if len(whole.messages) != count:
-            where = f"seq {last.seq}"
-            raise Corrupt(
-                f"{len(whole.messages)} messages at {where}, counted are {count}", where=where
-            )
-        return batch_of(
-            whole.messages, offset=last.column.offset, ticks=whole.ticks, leader_epoch=epoch
-        )
-
-    async def _bodies(self, commit: BatchMeta, data: Data) -> list[LogBatch]:
-        """The batches of a transaction that hold messages, in order."""
-        pieces = []
-        async for piece in self._pieces(data.txn):
-            body = piece.meta.column.body
-            if isinstance(body, Data) and body.txn == data.txn and piece.meta.messages:
-                pieces.append(piece)
-            if piece.meta.seq >= commit.seq:
-                break
-        return pieces
 
 
 def _before(meta: BatchMeta) -> Place:
@@ -234,6 +179,6 @@ def _after(meta: BatchMeta) -> Place:
 
 
 def _holds(meta: BatchMeta, offset: int) -> bool:
-    """Whether something at or after ``offset`` is in the batch."""
+    """Return whether the batch holds a message at or after ``offset``."""
     first = meta.column.offset
     return first >= 0 and first + delivered(meta.column.body, meta.count) > offset

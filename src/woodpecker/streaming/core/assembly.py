@@ -143,21 +143,13 @@ class Assembly(Generic[Content]):
 
     def pass_over(self, seq: int) -> None:
         """Batches below ``seq`` that were not fed are of other channels, and no Grants."""
-        self.next_seq = max(self.next_seq, seq)
+        # This runs for every slot that a reader passes, and max() would be much slower.
+        if seq > self.next_seq:  # noqa: PLR1730
+            self.next_seq = seq
 
     def _plain(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
-        start = self._start
-        return self._delivered(
-            Delivery(
-                pieces=(Piece(meta=meta, content=content),),
-                seq=meta.seq,
-                tick=meta.tick,
-                count=meta.messages,
-                low=meta.column.low,
-                term=meta.column.term,
-                skip=max(0, start.seq + (start.index > 0) - meta.seq),
-            )
-        )
+        skip = max(0, self._start.seq + (self._start.index > 0) - meta.seq)
+        return self._delivered(plain_delivery(meta, content, skip))
 
     def _records(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
         seq, start = meta.seq, self._start
@@ -243,6 +235,19 @@ class Assembly(Generic[Content]):
             return Position(self.next_seq, low=low)
         start = self._start
         return Position(start.seq, start.index, start.tick, self._read_from, start.term)
+
+
+def plain_delivery(meta: BatchMeta, content: Content | None, skip: int = 0) -> Delivery[Content]:
+    """Return the delivery of a batch of native messages that belongs to no transaction."""
+    return Delivery(
+        pieces=(Piece(meta=meta, content=content),),
+        seq=meta.seq,
+        tick=meta.tick,
+        count=meta.messages,
+        low=meta.column.low,
+        term=meta.column.term,
+        skip=skip,
+    )
 
 
 def read_from(start: Position, *, earliest: int) -> int:

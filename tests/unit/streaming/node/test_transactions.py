@@ -161,7 +161,8 @@ async def test_a_newer_epoch_aborts_what_was_open() -> None:
         consumers = [
             c for there in member.leader.listeners._by_vcid.values() for c in there.values()
         ]
-        assert [c._assembly.held_bytes for c in consumers] == [0, 0], "nobody waits for its commit"
+        held = [c._reader.assembly.held_bytes for c in consumers]
+        assert held == [0, 0], "nobody waits for its commit"
         await live.close()
         await late.close()
 

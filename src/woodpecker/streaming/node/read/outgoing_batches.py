@@ -119,7 +119,7 @@ def outgoing_of(
     if where == ANYTHING and begin == 0 and end == count:
         return whole
     messages = whole.messages
-    chosen = [index for index in range(begin, end) if _passes(where, messages, index)]
+    chosen = [index for index in range(begin, end) if passes(where, messages, index)]
     if len(chosen) == count:
         return whole
     if not chosen:
@@ -206,7 +206,8 @@ def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
     return count
 
 
-def _passes(where: Where, messages: Messages, index: int) -> bool:
+def passes(where: Where, messages: Messages, index: int) -> bool:
+    """Return whether the message at ``index`` passes the filter."""
     return matches(
         where,
         type_=messages.types[index] if messages.types else "",

@@ -18,6 +18,7 @@ from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.tail import TailBudget
 
@@ -38,29 +39,40 @@ class Run:
     pieces: Sequence[LogBatch]
     size_bytes: int  # what it costs to hold
     content_bytes: int = 0
-    by_vcid: dict[int, list[LogBatch]] = field(default_factory=dict)  # once somebody asked
+    # Both are filled by the first call of ``of``.
+    by_vcid: dict[int, list[LogBatch]] = field(default_factory=dict)
+    grants: list[LogBatch] = field(default_factory=list)
 
     def of(self, vcid: int, seq: int) -> Sequence[LogBatch]:
-        """Those of one channel that begin at ``seq`` or above."""
+        """Return the batches of one channel that begin at ``seq`` or above."""
         if not self.by_vcid:
             for piece in self.pieces:
                 self.by_vcid.setdefault(piece.meta.column.vcid, []).append(piece)
-        own = self.by_vcid.get(vcid, [])
-        at = bisect_left(own, seq, key=lambda piece: piece.meta.seq)
-        return own[at:] if at else own
+                if isinstance(piece.meta.column.body, Grant):
+                    self.grants.append(piece)
+        return _since(self.by_vcid.get(vcid, []), seq)
+
+    def with_grants(self, vcid: int, seq: int) -> Sequence[LogBatch]:
+        """Return the same as ``of``, with the Grants of the pchannel in their places."""
+        own = self.of(vcid, seq)
+        return sorted([*own, *_since(self.grants, seq)], key=_seq_of) if self.grants else own
 
     def holding(self, seq: int) -> LogBatch:
         """The batch that holds ``seq``. Raises: Corrupt: somebody else wrote into this log."""
-        at = bisect_right(self.pieces, seq, key=lambda piece: piece.meta.seq) - 1
+        at = bisect_right(self.pieces, seq, key=_seq_of) - 1
         if at < 0 or seq >= self.pieces[at].meta.end:
             where = f"seq {seq}"
             raise Corrupt(f"{where} belongs to no batch of the streaming service", where=where)
         return self.pieces[at]
 
-    def since(self, seq: int) -> Sequence[LogBatch]:
-        """Those that begin at ``seq`` or above."""
-        at = bisect_left(self.pieces, seq, key=lambda piece: piece.meta.seq)
-        return self.pieces[at:] if at else self.pieces
+
+def _seq_of(batch: LogBatch) -> int:
+    return batch.meta.seq
+
+
+def _since(batches: list[LogBatch], seq: int) -> list[LogBatch]:
+    at = bisect_left(batches, seq, key=_seq_of)
+    return batches[at:] if at else batches
 
 
 class Runs:

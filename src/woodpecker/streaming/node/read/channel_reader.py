@@ -1,0 +1,182 @@
+"""Reads one channel out of its pchannel, for native consumers and for Kafka's Fetch.
+
+Recent batches come from the tail buffer, and older ones from the log. This module chooses the
+source, skips other channels, and assembles batches into deliveries. What to send, and when, is left
+to the caller.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Iterable, Iterator
+
+from msgspec import structs
+
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.core.assembly import Assembly, Delivery, plain_delivery
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
+from woodpecker.streaming.core.tail_buffer import Slot
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.runs import Run
+from woodpecker.streaming.node.read.tail import Content
+from woodpecker.streaming.node.serving import Serving
+
+# A reader looks at this many slots of the tail buffer before other tasks get their turn.
+SLOTS_A_TURN = 1000
+_FIRST = Position(0)
+
+
+class ChannelReader:
+    """Keeps one reader's place in a channel and returns the acknowledged batches that follow it.
+
+    Besides the channel's own batches it returns Grants, because a Grant aborts the open
+    transactions of its producer in every channel.
+
+    Args:
+        read_from: The seq at which reading begins.
+        start: ``feed`` delivers nothing below this position (C16).
+
+    Attributes:
+        assembly: Holds the open transactions and the seq of the next batch.
+        slot: The number of the next slot in the tail buffer, or None if the log must be read.
+        is_at_tail: Whether the reader has reached the end of the tail buffer.
+    """
+
+    def __init__(
+        self, serving: Serving, vcid: int, read_from: int, start: Position = _FIRST
+    ) -> None:
+        self.assembly: Assembly[LogBatch] = Assembly(
+            vcid, start=start, read_from=read_from, assembly_bytes=serving.settings.assembly_bytes
+        )
+        self.slot: int | None = None
+        self.is_at_tail = False
+        self._serving = serving
+        self._vcid = vcid
+        self._newest: BatchMeta | None = None
+
+    @property
+    def last_tick(self) -> int:
+        """The last tick of the newest batch that was fed or passed in the tail buffer, or -1."""
+        return -1 if self._newest is None else self._newest.last_tick
+
+    def attach(self) -> bool:
+        """Attach to the tail buffer, or return False if it does not reach back far enough (C18)."""
+        self.slot = self._serving.tail.attach(self.assembly.next_seq)
+        return self.slot is not None
+
+    def resume_at(self, slot: int, seq: int) -> None:
+        """Continue at this slot. The caller has handled everything below ``seq``."""
+        self.is_at_tail = False
+        self.slot = slot
+        self.assembly.pass_over(seq)
+
+    def from_tail(self) -> Iterator[Slot[Content]]:
+        """Yield the channel's slots from the tail buffer, to which the reader must be attached.
+
+        The reader moves past a slot only when the next one is requested, so a caller that stops
+        early gets the same slot again. The iteration ends at the tail, at a slot that was evicted
+        (``slot`` is then None), or after one turn.
+        """
+        assert self.slot is not None
+        read, assembly, vcid = self._serving.tail.read, self.assembly, self._vcid
+        for _ in range(SLOTS_A_TURN):
+            try:
+                slot = read(self.slot)
+            except KeyError:
+                self.slot = None
+                return
+            if slot is None:
+                self.is_at_tail = True
+                return
+            meta = slot.meta
+            if slot.vcid == vcid or (meta is not None and isinstance(meta.column.body, Grant)):
+                yield slot
+            if meta is not None:
+                assembly.pass_over(slot.end)
+                self._newest = meta
+            self.slot = slot.number + 1
+
+    async def from_log(self) -> Iterator[LogBatch]:
+        """Read the next run of the log. The reader moves past it when the iterator is exhausted.
+
+        Raises:
+            OutOfRange: The log was trimmed. Other errors of the log pass through as well.
+        """
+        return self._batches_in(await self._run_at(self.assembly.next_seq))
+
+    async def scan(self) -> AsyncIterator[Iterable[LogBatch]]:
+        """Yield the batches up to the tail from either source, one run or one turn at a time.
+
+        This is for callers that pick single batches. The reader may already have moved past them,
+        so they cannot be given to ``feed``.
+        """
+        while self.assembly.next_seq < self._serving.sequencer.acked:
+            if self.attach():
+                yield (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
+            else:
+                yield list(await self.from_log())
+
+    def feed(self, batch: LogBatch) -> Delivery[LogBatch] | None:
+        """Take in the next batch and return what it makes deliverable. Raises: Corrupt."""
+        self.assembly.pass_over(batch.meta.seq)
+        delivery = self.assembly.feed(batch.meta, batch)
+        self._newest = batch.meta
+        return delivery
+
+    async def complete(self, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
+        """Read again the batches of a transaction that was too large to hold in memory."""
+        pieces = []
+        for piece in delivery.pieces:
+            seq = piece.meta.seq
+            content = piece.content or (await self._run_at(seq)).holding(seq)
+            pieces.append(structs.replace(piece, content=content))
+        return structs.replace(delivery, pieces=tuple(pieces))
+
+    async def _run_at(self, seq: int) -> Run:
+        return await self._serving.runs.at(seq, self._serving.sequencer.acked)
+
+    def _batches_in(self, run: Run) -> Iterator[LogBatch]:
+        yield from run.with_grants(self._vcid, self.assembly.next_seq)
+        self._serving.runs.use(self._vcid, run)
+        self.assembly.pass_over(run.end)
+
+
+async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
+    """Return what one batch delivers, for callers that have not read the batches before it.
+
+    For a commit, the rest of its transaction is read first.
+
+    Raises:
+        Corrupt: The batch delivers nothing, or its transaction is incomplete.
+    """
+    meta, body = batch.meta, batch.meta.column.body
+    if isinstance(body, Data) and body.txn < 0:
+        return plain_delivery(meta, batch)
+    first = body.txn if isinstance(body, Data) else meta.seq
+    assembly: Assembly[LogBatch] = Assembly(
+        meta.column.vcid, start=_FIRST, read_from=first, assembly_bytes=sys.maxsize
+    )
+    if first < meta.seq:
+        for earlier in await _before_commit(serving, meta, first):
+            assembly.pass_over(earlier.meta.seq)
+            assembly.feed(earlier.meta, earlier)
+        assembly.pass_over(meta.seq)
+    delivery = assembly.feed(meta, batch)
+    if delivery is None:
+        where = f"seq {meta.seq}"
+        raise Corrupt(f"the batch at {where} has an offset but no messages", where=where)
+    return delivery
+
+
+async def _before_commit(serving: Serving, commit: BatchMeta, txn: int) -> list[LogBatch]:
+    """Return the earlier batches of a transaction, whose id is the seq of its first batch."""
+    found: list[LogBatch] = []
+    async for batches in ChannelReader(serving, commit.column.vcid, txn).scan():
+        for batch in batches:
+            if batch.meta.seq >= commit.seq:
+                return found
+            body = batch.meta.column.body
+            if isinstance(body, Data) and body.txn == txn:
+                found.append(batch)
+    return found
