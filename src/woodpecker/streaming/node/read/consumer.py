@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.assembly import Delivery
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -156,10 +157,7 @@ class Consumer:
     async def close(self) -> None:
         """End the consumer without notifying the client, and wait for its task to stop."""
         self.end(None)
-        task = self._task
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     # --- reading the tail buffer ---
 

@@ -18,6 +18,7 @@ from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -128,10 +129,7 @@ class Runs:
     async def close(self) -> None:
         """Stop fetching and let go."""
         self._is_closed = True
-        tasks = list(self._fetching.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._fetching.values())
         self._kept.clear()
         self._let_go(self.size_bytes, is_evicted=False)
         self._budget.closed(self._number)
