@@ -27,7 +27,7 @@ from woodpecker.kafka.groups.values import (
     next_ms,
     restored,
 )
-from woodpecker.kafka.ports import GroupLog, Groups, Reason, Refused
+from woodpecker.kafka.ports import GroupLog, Groups, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
@@ -86,7 +86,7 @@ class RunningGroup:
     @property
     def has_failed(self) -> bool:
         """Its log refused a record, so what is in memory is not what is durable."""
-        return self._ended is not None and self._ended.reason is not Reason.NOT_LEADER
+        return self._ended is not None and self._ended.reason is not Error.NOT_LEADER_OR_FOLLOWER
 
     def end(self, refused: Refused) -> None:
         """Its home has another leader, or has refused a record."""
@@ -147,14 +147,14 @@ class RunningGroup:
             future.set_result(answer)
 
     async def _surely(self, act: Callable[[], Awaitable[None]]) -> None:
-        """Do it again until it is done. Raises: Refused: NOT_LEADER."""
+        """Do it again until it is done. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
         backoff = Backoff(self._runtime)
         while True:
             try:
                 await act()
                 return
             except Refused as refused:
-                if refused.reason not in (Reason.LATER, Reason.UNKNOWN):
+                if refused.reason not in (Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT):
                     raise
                 _log.warning("group %s waits for its log: %s", self.name, refused)
                 await backoff.pause()
@@ -187,7 +187,7 @@ class Coordinator:
             self._end(home)
 
     def find(self, name: str) -> RunningGroup:
-        """Raises: Refused: NOT_LEADER."""
+        """Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
         home = self._groups.log_of(name)
         running = self._homes.setdefault(home, {})
         if name not in running or running[name].has_failed:
@@ -225,6 +225,6 @@ class Coordinator:
         self._end(home)
 
     def _end(self, home: GroupLog) -> None:
-        refused = Refused(Reason.NOT_LEADER, "another member coordinates this group now")
+        refused = Refused(Error.NOT_LEADER_OR_FOLLOWER, "another member coordinates this group now")
         for running in self._homes.pop(home, {}).values():
             running.end(refused)

@@ -1,10 +1,10 @@
-"""What the Kafka broker asks of the streaming node in its own process: plain values, no gRPC.
+"""The interfaces through which the Kafka broker uses the streaming node in its own process.
 
-Offsets are dense, count records, and never change. What is acknowledged is durable. Every refusal is ``Refused``
-with a ``Reason``, which says what the client does next; the broker turns it into an error code.
+Offsets are dense, count records, and never change. Whatever is acknowledged is durable. Every
+refusal is a ``Refused`` that carries Kafka's error code.
 
-A ``Partition`` or ``GroupLog`` is one life of its leader: after ``Reason.NOT_LEADER`` ask for it again. All of
-this lives on one event loop, and nothing here is thread-safe.
+A ``Partition`` or ``GroupLog`` is valid for one term of its leader, so ask for it again after
+NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is thread-safe.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Any, Protocol
 
 from msgspec import Struct
 
 from woodpecker.core.ids import MAX_NAME_CHARS
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 
@@ -53,36 +53,40 @@ def is_name(name: str) -> bool:
     return len(name) <= MAX_NAME_CHARS and _NAME.fullmatch(name) is not None
 
 
-class Reason(StrEnum):
-    """Why something was refused; behind each, Kafka's error code that fits most requests."""
+class Reason:
+    """Keeps the former names of the codes in ``Refused.reason``. New code uses ``Error``."""
 
-    NOT_LEADER = (
-        "not_leader"  # 6 (groups: 16): another member leads it, or nobody yet; nothing was done
-    )
-    LATER = "later"  # 5 (groups: 15): nothing was done, the same again succeeds later
-    UNKNOWN = "unknown"  # 7: it may be done; the same again is answered as the first time
-    GONE = "gone"  # 3: there is no such topic or partition, by its record
-    OUT_OF_RANGE = "out_of_range"  # 1: proven
-    GAP = "gap"  # 45: proven
-    STALE_PRODUCER = "stale_producer"  # 47
-    BAD_TIME = "bad_time"  # 32: too far from our clock
-    TOO_LARGE = "too_large"  # 10
-    EXISTS = "exists"  # 36
-    BAD_NAME = "bad_name"  # 17
-    BAD_PARTITIONS = (
-        "bad_partitions"  # 37: fewer than before, too many, or another channel has the name
-    )
-    BAD_CONFIG = "bad_config"  # 40
-    INVALID = "invalid"  # 42
-    OVER_QUOTA = "over_quota"  # 44
-    DENIED = "denied"  # 29: the client has no right to it
-    CORRUPT = "corrupt"  # 2: what is stored cannot be read
+    NOT_LEADER = Error.NOT_LEADER_OR_FOLLOWER
+    LATER = Error.LEADER_NOT_AVAILABLE
+    UNKNOWN = Error.REQUEST_TIMED_OUT
+    GONE = Error.UNKNOWN_TOPIC_OR_PARTITION
+    OUT_OF_RANGE = Error.OFFSET_OUT_OF_RANGE
+    GAP = Error.OUT_OF_ORDER_SEQUENCE_NUMBER
+    STALE_PRODUCER = Error.INVALID_PRODUCER_EPOCH
+    BAD_TIME = Error.INVALID_TIMESTAMP
+    TOO_LARGE = Error.MESSAGE_TOO_LARGE
+    EXISTS = Error.TOPIC_ALREADY_EXISTS
+    BAD_NAME = Error.INVALID_TOPIC_EXCEPTION
+    BAD_PARTITIONS = Error.INVALID_PARTITIONS
+    BAD_CONFIG = Error.INVALID_CONFIG
+    INVALID = Error.INVALID_REQUEST
+    OVER_QUOTA = Error.POLICY_VIOLATION
+    DENIED = Error.TOPIC_AUTHORIZATION_FAILED
+    CORRUPT = Error.CORRUPT_MESSAGE
 
 
 class Refused(Exception):
-    """Something was not done, or nobody knows; ``message`` says what, and what to do."""
+    """Reports that a request was not carried out, or that its outcome is unknown.
 
-    def __init__(self, reason: Reason, message: str) -> None:
+    After NOT_LEADER_OR_FOLLOWER and LEADER_NOT_AVAILABLE nothing was done. After REQUEST_TIMED_OUT
+    the request may have been carried out, and a retry gets the first result.
+
+    Attributes:
+        reason: The error code for most requests. ``api/refusals.py`` has the exceptions.
+        message: What happened, and what to do about it.
+    """
+
+    def __init__(self, reason: Error, message: str) -> None:
         super().__init__(message)
         self.reason = reason
         self.message = message
@@ -123,7 +127,10 @@ class Topic:
 
 
 class Topics(Protocol):
-    """Topics of the whole service, whoever leads them. All raise Refused: LATER, UNKNOWN."""
+    """Topics of the whole service, whoever leads them.
+
+    All raise Refused: LEADER_NOT_AVAILABLE, REQUEST_TIMED_OUT.
+    """
 
     async def list(self) -> Sequence[Topic]:
         """All that Kafka can name, by name."""
@@ -134,17 +141,24 @@ class Topics(Protocol):
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         """Make it; when this returns, all partitions have a leader that serves them.
 
-        Settings that are not known are kept and shown. Raises: Refused: EXISTS, BAD_NAME, BAD_PARTITIONS, BAD_CONFIG.
+        Settings that are not known are kept and shown. Raises: Refused: TOPIC_ALREADY_EXISTS,
+        INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS, INVALID_CONFIG.
         """
 
     async def delete(self, name: str) -> None:
-        """Delete it with all partitions. Raises: Refused: GONE."""
+        """Delete it with all partitions. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        """So many partitions from now on. Raises: Refused: GONE, BAD_PARTITIONS: fewer, or a name is taken."""
+        """So many partitions from now on.
+
+        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS: fewer, or a name is taken.
+        """
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        """Change settings; None: back to the default. Raises: Refused: GONE, BAD_CONFIG."""
+        """Change settings; None: back to the default.
+
+        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_CONFIG.
+        """
 
 
 # ------------------------------------------------------------------------------------ partitions
@@ -247,7 +261,10 @@ class Outcome(Protocol):
 
 
 class Partition(Protocol):
-    """A partition that this member leads, under one leader epoch. All raise Refused: NOT_LEADER, LATER, GONE."""
+    """A partition that this member leads, under one leader epoch.
+
+    All raise Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, UNKNOWN_TOPIC_OR_PARTITION.
+    """
 
     vcid: int
     leader_epoch: int
@@ -262,7 +279,8 @@ class Partition(Protocol):
 
         Batches are written in the order of the calls; nothing is awaited before this returns. An unanswered call
         holds the batch in memory: bound them for each connection.
-        Raises, when awaited: Refused: GAP, STALE_PRODUCER, BAD_TIME, TOO_LARGE, UNKNOWN.
+        Raises, when awaited: Refused: OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH,
+        INVALID_TIMESTAMP, MESSAGE_TOO_LARGE, REQUEST_TIMED_OUT.
         """
 
     def throttle_ms(self) -> int:
@@ -277,7 +295,7 @@ class Partition(Protocol):
 
         At the end it returns at once, with nothing. ``wait_ms`` bounds the time in which older data is looked for
         in the log: if it is over, nothing is returned, and the next fetch goes on where this one was.
-        Raises: Refused: OUT_OF_RANGE, CORRUPT.
+        Raises: Refused: OFFSET_OUT_OF_RANGE, CORRUPT_MESSAGE.
         """
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
@@ -290,12 +308,15 @@ class Partition(Protocol):
         """The end, proven: nobody has acknowledged more."""
 
     async def find_time(self, time_ms: int) -> TimedOffset | None:
-        """The first kept record with that create time or a later one. Raises: Refused: CORRUPT."""
+        """The first kept record with that create time or a later one.
+
+        Raises: Refused: CORRUPT_MESSAGE.
+        """
 
     async def delete_records(self, before: int) -> int:
         """Nothing below that offset is shown any more; -1: below the end. Returns: the log start then.
 
-        Raises: Refused: OUT_OF_RANGE.
+        Raises: Refused: OFFSET_OUT_OF_RANGE.
         """
 
 
@@ -305,7 +326,8 @@ class Partitions(Protocol):
     async def open(self, topic: str, index: int) -> Partition:
         """The partition, if this member leads it. Cheap: what is known is answered without a wait.
 
-        Raises: Refused: GONE: the record says so. NOT_LEADER, LATER.
+        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION: the record says so. NOT_LEADER_OR_FOLLOWER,
+        LEADER_NOT_AVAILABLE.
         """
 
 
@@ -315,7 +337,8 @@ class Partitions(Protocol):
 class GroupLog(Protocol):
     """The groups that are at home in one log, while this member leads it.
 
-    Writes are durable when they return. All raise Refused: NOT_LEADER, LATER, UNKNOWN (the same again is safe).
+    Writes are durable when they return. All raise Refused: NOT_LEADER_OR_FOLLOWER,
+    LEADER_NOT_AVAILABLE, REQUEST_TIMED_OUT (the same again is safe).
     """
 
     @property
@@ -335,23 +358,29 @@ class GroupLog(Protocol):
         """Delete committed offsets; None: the whole group."""
 
     async def ended(self) -> None:
-        """Return when this member leads it no longer: drop what is in memory, answer who waits with NOT_LEADER."""
+        """Return when this member no longer leads the log. The caller then drops its state.
+
+        Requests that are still waiting must be answered with NOT_COORDINATOR.
+        """
 
 
 class Groups(Protocol):
     """Where groups live. Expiry is the node's: groups that stayed empty for 7 days go by themselves."""
 
     async def coordinator(self, group: str) -> str:
-        """Name of the node that coordinates it. Raises: Refused: LATER: nobody now."""
+        """Name of the node that coordinates it.
+
+        Raises: Refused: LEADER_NOT_AVAILABLE: nobody now.
+        """
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
         """What a group has committed, by vcid, asked of its home wherever that is; waits while it moves.
 
-        Raises: Refused: LATER.
+        Raises: Refused: LEADER_NOT_AVAILABLE.
         """
 
     def log_of(self, group: str) -> GroupLog:
-        """Its home, if this member leads it. Raises: Refused: NOT_LEADER."""
+        """Its home, if this member leads it. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
         """Call ``on_led`` for each home that this member leads, now and later: take up its groups and their timers.

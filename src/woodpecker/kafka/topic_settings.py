@@ -12,7 +12,8 @@ from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
-from woodpecker.kafka.ports import BatchRules, Reason, Refused
+from woodpecker.kafka.ports import BatchRules, Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, POLICY, RETENTION
 
@@ -143,7 +144,7 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
         stored: the settings of the topic, if it exists. Tools send them back unchanged.
 
     Raises:
-        Refused: BAD_CONFIG, with the name of the setting.
+        Refused: INVALID_CONFIG, with the name of the setting.
     """
     for name, value in given.items():
         if value is None or (stored is not None and stored.get(name) == value):
@@ -152,7 +153,7 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
         if not problem and name == OWN_LOG and stored is not None:
             problem = "can only be set when the topic is created"
         if problem:
-            raise Refused(Reason.BAD_CONFIG, f"{name}={value[:100]!r} {problem}")
+            raise Refused(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
 
 
 def _problem(name: str, value: str) -> str:

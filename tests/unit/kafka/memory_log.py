@@ -13,12 +13,12 @@ from woodpecker.kafka.ports import (
     BatchRules,
     Fetched,
     PartitionInfo,
-    Reason,
     Refused,
     StoredBatch,
     TimedOffset,
     Topic,
 )
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
 
 NODE = "node-1"
@@ -62,7 +62,7 @@ class MemoryPartition:
 
     async def fetch(self, offset, max_bytes, wait_ms):
         if not self.start <= offset <= self.end:
-            raise Refused(Reason.OUT_OF_RANGE, f"offset {offset}")
+            raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")
         found: list[StoredBatch] = []
         size = 0
         for batch in self.batches:
@@ -99,7 +99,7 @@ class MemoryPartition:
 
     async def delete_records(self, before):
         if before > self.end:
-            raise Refused(Reason.OUT_OF_RANGE, "beyond the end")
+            raise Refused(Error.OFFSET_OUT_OF_RANGE, "beyond the end")
         self.start = self.end if before < 0 else max(before, self.start)
         return self.start
 
@@ -145,14 +145,14 @@ class MemoryLog:
 
     async def create(self, name, partitions, settings):
         if name in self.by_name:
-            raise Refused(Reason.EXISTS, f"topic {name} exists")
+            raise Refused(Error.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
         self.by_name[name] = [MemoryPartition(next(self.vcids)) for _ in range(partitions)]
         self.settings[name] = dict(settings)
         return self._topic(name)
 
     async def delete(self, name):
         if self.by_name.pop(name, None) is None:
-            raise Refused(Reason.GONE, f"no topic {name}")
+            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
 
     async def grow(self, name, partitions):
         known = self.by_name[name]
@@ -168,7 +168,7 @@ class MemoryLog:
 
     async def open(self, topic, index):
         if topic not in self.by_name or index >= len(self.by_name[topic]):
-            raise Refused(Reason.GONE, f"no partition {index} of {topic}")
+            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {index} of {topic}")
         return self.by_name[topic][index]
 
     # --- Groups, and their one log ---

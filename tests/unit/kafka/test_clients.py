@@ -11,7 +11,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.unit.kafka.memory_log import NODE
 
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 
 
@@ -115,7 +116,7 @@ async def test_who_asks_while_a_home_moves_waits(address, log, monkeypatch):
     async def coordinator(group):
         asked.append(group)
         if len(asked) < 3:
-            raise Refused(Reason.LATER, "nobody leads it now")
+            raise Refused(Error.LEADER_NOT_AVAILABLE, "nobody leads it now")
         return NODE
 
     monkeypatch.setattr(log, "coordinator", coordinator)
@@ -127,7 +128,7 @@ async def test_who_asks_while_a_home_moves_waits(address, log, monkeypatch):
 
 async def test_who_joins_while_a_home_moves_reads(address, log, monkeypatch):
     await asyncio.to_thread(produced, address, "orders", [b"a", b"b"])
-    reasons = [Reason.UNKNOWN, Reason.LATER, Reason.NOT_LEADER]
+    reasons = [Error.REQUEST_TIMED_OUT, Error.LEADER_NOT_AVAILABLE, Error.NOT_LEADER_OR_FOLLOWER]
     committed = log.committed
 
     async def moving(group):

@@ -12,7 +12,7 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import Beat, Group, Member, may_commit
-from woodpecker.kafka.ports import Reason, Refused, Topic
+from woodpecker.kafka.ports import Refused, Topic
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
@@ -45,7 +45,7 @@ from woodpecker.streaming.core.groups import Committed
 
 METADATA_MAX_BYTES = 4096
 PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for an answer
-PASSING = (Reason.NOT_LEADER, Reason.LATER, Reason.UNKNOWN)
+PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
 
 
 def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:

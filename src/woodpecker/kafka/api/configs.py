@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.api.topics import DEFAULT_PARTITIONS, warn_of_caveats
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Reason, Refused, Topic
+from woodpecker.kafka.ports import Refused, Topic
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
     AlterConfigsResponse,
@@ -50,7 +50,7 @@ async def describe_configs(
         try:
             answer.configs = await _settings(context, asked, synonyms=request.include_synonyms)
         except Refused as error:
-            answer.error_code, answer.error_message = error_of(error), error.message
+            answer.error_code, answer.error_message = error.reason, error.message
         results.append(answer)
     return DescribeConfigsResponse(results=results)
 
@@ -71,7 +71,8 @@ async def _settings(
         for one in shown:
             one.read_only = True
     else:
-        raise Refused(Reason.INVALID, f"resources of type {asked.resource_type} have no settings")
+        text = f"resources of type {asked.resource_type} have no settings"
+        raise Refused(Error.INVALID_REQUEST, text)
     keys = asked.configuration_keys
     chosen = [one for one in shown if keys is None or one.name in keys]
     for one in chosen if synonyms else ():
@@ -82,7 +83,7 @@ async def _settings(
 async def _topic(context: RequestContext, name: str) -> Topic:
     found = await context.topics.find([name])
     if not found:
-        raise Refused(Reason.GONE, f"there is no topic {name}")
+        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
     return found[0]
 
 
@@ -115,7 +116,7 @@ async def change_configs(
             changes = {one.name: _changed(one) for one in resource.configs}
             await _configure(context, answer, changes, validate_only=request.validate_only)
         except Refused as error:
-            answer.error_code, answer.error_message = error_of(error), error.message
+            answer.error_code, answer.error_message = error.reason, error.message
         responses.append(answer)
     return AlterConfigsResponse(responses=responses)
 
@@ -123,7 +124,7 @@ async def change_configs(
 def _changed(change: SettingChange) -> str | None:
     if change.config_operation not in (SET, DELETE):
         text = f"{change.name}: values can be set and deleted, not added to lists"
-        raise Refused(Reason.BAD_CONFIG, text)
+        raise Refused(Error.INVALID_CONFIG, text)
     return change.value if change.config_operation == SET else None
 
 
@@ -144,7 +145,7 @@ async def alter_configs(
             changes |= {one.name: one.value for one in resource.configs}
             await _configure(context, answer, changes, validate_only=request.validate_only)
         except Refused as error:
-            answer.error_code, answer.error_message = error_of(error), error.message
+            answer.error_code, answer.error_message = error.reason, error.message
         responses.append(answer)
     return AlterConfigsResponse(responses=responses)
 
@@ -158,7 +159,7 @@ async def _configure(
 ) -> None:
     if answer.resource_type != TOPIC:
         text = "only settings of topics can be changed; those of the service are given to `up`"
-        raise Refused(Reason.INVALID, text)
+        raise Refused(Error.INVALID_REQUEST, text)
     name = answer.resource_name
     # A topic that is not found is refused by ``configure``, which also tells the audit trail.
     for topic in (

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
-from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import Group, Member
-from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
@@ -29,7 +28,7 @@ def topic_error(context: RequestContext, topic: str) -> Error:
     try:
         check(context, Right.READ, topic)
     except Refused as refused:
-        return error_of(refused)
+        return refused.reason
     return Error.NONE
 
 
@@ -86,7 +85,7 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     """Keep a client from joining a running group that is hidden from it, and from removing its members.
 
     As the group's leader it would learn the topics of the others and could leave them without partitions.
-    Raises: Refused: DENIED, NOT_LEADER, LATER.
+    Raises: Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE.
     """
     group = context.coordinator.find(name).group
     if not group.members or member_id in group.members or is_readable(context, "*"):
@@ -100,7 +99,7 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     if access.is_hidden(running.group, running.log.groups.get(name)):
         text = "its members read only topics that this user may not read: choose another group.id"
         note(context, "use group", name, refused=text)
-        raise Refused(Reason.DENIED, text)
+        raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
 
 
 def _subscribed(group: Group) -> Iterator[str]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from woodpecker.core.scram import HASHES
 from woodpecker.kafka.connection import Last
-from woodpecker.kafka.ports import Partition, Reason, Refused, Topic, Topics
+from woodpecker.kafka.ports import Partition, Refused, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import (
     SaslAuthenticateRequest,
@@ -97,12 +97,15 @@ def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None
     found = context.authorizer.refusal(right, topic, context.session.principal or Principal())
     if found is None:
         return None
-    reasons = {refusals.ErrorCode.NOT_FOUND: Reason.GONE, refusals.ErrorCode.DENIED: Reason.DENIED}
-    return Refused(reasons.get(found.kind, Reason.LATER), found.message)
+    reasons = {
+        refusals.ErrorCode.NOT_FOUND: Error.UNKNOWN_TOPIC_OR_PARTITION,
+        refusals.ErrorCode.DENIED: Error.TOPIC_AUTHORIZATION_FAILED,
+    }
+    return Refused(reasons.get(found.kind, Error.LEADER_NOT_AVAILABLE), found.message)
 
 
 def check(context: RequestContext, right: Right, topic: str) -> None:
-    """Raises: Refused: DENIED; GONE: as far as he may know."""
+    """Raise Refused if the user lacks the right. A topic hidden from them counts as unknown."""
     found = refusal(context, right, topic)
     if found is not None:
         note(context, right, topic, refused=found.message)
@@ -110,11 +113,11 @@ def check(context: RequestContext, right: Right, topic: str) -> None:
 
 
 def check_group(context: RequestContext, group: str) -> None:
-    """Raises: Refused: DENIED: he may not use that group of consumers."""
+    """Raise Refused if the user may not use this consumer group."""
     found = context.authorizer.group_refusal(group, context.session.principal or Principal())
     if found is not None:
         note(context, "use group", group, refused=found.message)
-        raise Refused(Reason.DENIED, found.message)
+        raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, found.message)
 
 
 def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
@@ -174,4 +177,5 @@ class SeenTopics:
 
     def _seen(self, topics: Iterable[Topic]) -> Sequence[Topic]:
         why = ((topic, refusal(self._context, Right.READ, topic.name)) for topic in topics)
-        return [topic for topic, no in why if no is None or no.reason is not Reason.GONE]
+        hidden = Error.UNKNOWN_TOPIC_OR_PARTITION
+        return [topic for topic, no in why if no is None or no.reason is not hidden]

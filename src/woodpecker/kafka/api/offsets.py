@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from woodpecker.kafka.api.login import note, open_partition
-from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.wire.errors import Error
@@ -56,7 +55,7 @@ async def _offset(
             answer.offset, answer.timestamp = found.offset, found.time_ms
             answer.leader_epoch = found.leader_epoch
     except Refused as error:
-        answer.error_code = code = error_of(error)
+        answer.error_code = code = error.reason
         context.warn(topic, code, error.message)
     return answer
 
@@ -84,7 +83,7 @@ async def _epoch_end(
             answer.end_offset = await partition.end_offset()
             answer.leader_epoch = asked.leader_epoch
     except Refused as error:
-        answer.error_code = error_of(error)
+        answer.error_code = error.reason
     return answer
 
 
@@ -104,7 +103,7 @@ async def delete_records(
                 answer.low_watermark = await partition.delete_records(one.offset)
                 note(context, "delete records of", f"{topic.name}:{one.partition_index}")
             except Refused as error:
-                answer.error_code = error_of(error)
+                answer.error_code = error.reason
             partitions.append(answer)
         topics.append(DeleteRecordsTopicResponse(name=topic.name, partitions=partitions))
     return DeleteRecordsResponse(topics=topics)

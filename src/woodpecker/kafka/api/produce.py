@@ -17,7 +17,7 @@ from woodpecker.codec.kafka_records import (
 )
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.api.login import open_partition, refusal
-from woodpecker.kafka.api.refusals import batch_error_of, error_of
+from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import (
@@ -25,7 +25,6 @@ from woodpecker.kafka.ports import (
     NewBatch,
     Outcome,
     Partition,
-    Reason,
     Refused,
     is_name,
 )
@@ -131,7 +130,7 @@ async def _begin(context: RequestContext, one: _Begun, sent: ProducePartition) -
     except BadBatch as error:
         one.error, one.message = batch_error_of(error), str(error)
     except Refused as error:
-        one.error, one.message = error_of(error), error.message
+        one.error, one.message = error.reason, error.message
 
 
 def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
@@ -148,7 +147,7 @@ def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
     oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
     if any(NO_TIME != record.time_ms < oldest_ms for record in records):
         text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
-        raise Refused(Reason.BAD_TIME, text)
+        raise Refused(Error.INVALID_TIMESTAMP, text)
 
 
 async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partition:
@@ -171,7 +170,8 @@ async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partit
             raise HangUp("it writes to too many partitions that are not served here") from None
         raise
     if head.sequence > first:
-        raise Refused(Reason.LATER, f"sequence {first} was refused for the moment and comes first")
+        text = f"sequence {first} was refused for the moment and comes first"
+        raise Refused(Error.LEADER_NOT_AVAILABLE, text)
     early.pop(key, None)
     return partition
 
@@ -205,7 +205,7 @@ def _finish_one(one: _Begun) -> ProducePartitionResponse:
                 log_append_time_ms=one.append_time_ms,
             )
         except Refused as error:
-            one.error, one.message = error_of(error), error.message
+            one.error, one.message = error.reason, error.message
     return ProducePartitionResponse(
         index=one.index, error_code=one.error, error_message=one.message
     )

@@ -6,10 +6,9 @@ import logging
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
-from woodpecker.kafka.api.refusals import error_of
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import NAME_RULE, Reason, Refused, Topic, is_name
+from woodpecker.kafka.ports import NAME_RULE, Refused, Topic, is_name
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     Broker,
@@ -78,7 +77,7 @@ async def _named(
     try:
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except Refused as error:
-        return [MetadataTopicResponse(name=name, error_code=error_of(error)) for name in names]
+        return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
     topics = []
     for name in names:
         if name in found:
@@ -102,8 +101,8 @@ async def _made(
     try:
         return _shown(await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
     except Refused as error:
-        is_there = error.reason is Reason.EXISTS
-        code = Error.LEADER_NOT_AVAILABLE if is_there else error_of(error)  # asks again
+        is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
+        code = Error.LEADER_NOT_AVAILABLE if is_there else error.reason  # asks again
         context.warn(name, code, error.message)
         return MetadataTopicResponse(name=name, error_code=code)
 
@@ -137,15 +136,15 @@ async def create_topics(
     topics = []
     for topic in request.topics:
         if names.count(topic.name) > 1:
-            refused: Refused | None = Refused(Reason.INVALID, f"{topic.name} is named twice")
+            refused: Refused | None = Refused(Error.INVALID_REQUEST, f"{topic.name} is named twice")
         else:
             refused = await _refusal(_create(context, topic, validate_only=request.validate_only))
         if refused is not None:
-            context.warn(topic.name, error_of(refused), refused.message)
+            context.warn(topic.name, refused.reason, refused.message)
         topics.append(
             NewTopicResponse(
                 name=topic.name,
-                error_code=Error.NONE if refused is None else error_of(refused),
+                error_code=Error.NONE if refused is None else refused.reason,
                 error_message=None if refused is None else refused.message,
             )
         )
@@ -154,15 +153,16 @@ async def create_topics(
 
 async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
     if not is_name(topic.name):
-        raise Refused(Reason.BAD_NAME, f"{topic.name[:300]!r}: {NAME_RULE}")
+        raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = len(topic.assignments) or topic.num_partitions
     if count == -1:
         count = DEFAULT_PARTITIONS
     if count < 1:
-        raise Refused(Reason.BAD_PARTITIONS, f"{count} partitions: give 1 or more")
+        raise Refused(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
     topic_settings.check(settings)
-    there = Refused(Reason.EXISTS, f"Topic '{topic.name}' already exists.")  # scripts know the text
+    # Scripts look for this exact text.
+    there = Refused(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if validate_only:
         if await context.topics.find([topic.name]):
             raise there
@@ -170,7 +170,8 @@ async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bo
     try:
         made = await context.topics.create(topic.name, count, settings)
     except Refused as refused:
-        is_topic = refused.reason is Reason.EXISTS and await context.topics.find([topic.name])
+        is_taken = refused.reason is Error.TOPIC_ALREADY_EXISTS
+        is_topic = is_taken and await context.topics.find([topic.name])
         raise (there if is_topic else refused) from None  # else a partition's name is taken
     warn_of_caveats(made, settings)
 
@@ -189,14 +190,14 @@ async def delete_topics(
     responses = []
     for name in request.topic_names:
         refused = await _refusal(_delete(context, name))
-        code = Error.NONE if refused is None else error_of(refused)
+        code = Error.NONE if refused is None else refused.reason
         responses.append(DeletedTopic(name=name, error_code=code))
     return DeleteTopicsResponse(responses=responses)
 
 
 async def _delete(context: RequestContext, name: str) -> None:
     if not await context.topics.find([name]):
-        raise Refused(Reason.GONE, f"there is no topic {name}")
+        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
     await context.topics.delete(name)
 
 
@@ -210,7 +211,7 @@ async def create_partitions(
         results.append(
             GrownTopicResponse(
                 name=topic.name,
-                error_code=Error.NONE if refused is None else error_of(refused),
+                error_code=Error.NONE if refused is None else refused.reason,
                 error_message=None if refused is None else refused.message,
             )
         )
@@ -220,11 +221,11 @@ async def create_partitions(
 async def _grow(context: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
     known = await context.topics.find([topic.name])
     if not known:
-        raise Refused(Reason.GONE, f"there is no topic {topic.name}")
+        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic.name}")
     count = len(known[0].partitions)
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; it can only get more"
-        raise Refused(Reason.BAD_PARTITIONS, text)
+        raise Refused(Error.INVALID_PARTITIONS, text)
     if not validate_only:
         await context.topics.grow(topic.name, topic.count)
 

@@ -9,7 +9,8 @@ from itertools import count
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import GroupLog, Reason, Refused
+from woodpecker.kafka.ports import GroupLog, Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import COUNTERS
@@ -125,10 +126,10 @@ class LedGroupLog:
                 leader.sequencer.write_control(body, answer=done.set_result)
                 answers.append(done)
         except InvalidRequest as error:
-            raise Refused(Reason.INVALID, str(error)) from error
+            raise Refused(Error.INVALID_REQUEST, str(error)) from error
         except WoodpeckerError as error:
             if isinstance(error, NotWritten) and leader.sequencer.ended is None:
-                raise Refused(Reason.LATER, str(error)) from error  # no room
+                raise Refused(Error.LEADER_NOT_AVAILABLE, str(error)) from error  # no room
             raise refused(refusal_of(error)) from error
         # A client that hangs up cancels this wait; the line answers all the same.
         for refusal in [await asyncio.shield(done) for done in answers]:
@@ -136,7 +137,7 @@ class LedGroupLog:
                 raise refused(refusal)
 
     async def _check(self) -> None:
-        """Raises: Refused: NOT_LEADER, LATER."""
+        """Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
         leader = self.leader
         if leader.refusal is None and leader.sequencer.fold.counted_from < 0:
             try:
@@ -147,9 +148,9 @@ class LedGroupLog:
             raise refused(leader.refusal)
         if leader.sequencer.fold.counted_from < 0:
             text = "this store is at feature level 1: `woodpecker cluster upgrade` lets consumer groups in"
-            raise Refused(Reason.LATER, text)
+            raise Refused(Error.LEADER_NOT_AVAILABLE, text)
         if leader.pressure.control_room_bytes <= 0:
-            raise Refused(Reason.LATER, f"the log of {leader.name} takes nothing now")
+            raise Refused(Error.LEADER_NOT_AVAILABLE, f"the log of {leader.name} takes nothing now")
 
     async def _settled(self) -> None:
         try:
@@ -194,22 +195,25 @@ class LedGroups:
         await cancel_and_wait(*self._tasks.values())
 
     async def coordinator(self, group: str) -> str:
-        """Name of the node that leads its home. Raises: Refused: LATER."""
+        """Name of the node that leads its home. Raises: Refused: LEADER_NOT_AVAILABLE."""
         try:
             homes = self._homes or await self._find_homes()
         except WoodpeckerError as error:
             raise refused_by(error) from error
         owner = self._owner_of(_pchannel(group, homes)) if homes else None
         if owner is None:
-            raise Refused(Reason.LATER, NOBODY.format(group))
+            raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
         return owner.node
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
-        """What it has committed, by vcid, wherever its home is. Raises: Refused: LATER."""
+        """What it has committed, by vcid, wherever its home is.
+
+        Raises: Refused: LEADER_NOT_AVAILABLE.
+        """
         try:
             homes = self._homes or await self._find_homes()
             if not homes:
-                raise Refused(Reason.LATER, NOBODY.format(group))
+                raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
             found = await self._ask(GetCommitted(pchannel=_pchannel(group, homes), group=group))
         except WoodpeckerError as error:
             raise refused_by(error) from error
@@ -221,11 +225,12 @@ class LedGroups:
         }
 
     def log_of(self, group: str) -> LedGroupLog:
-        """Its home, if this node leads it. Raises: Refused: NOT_LEADER."""
+        """Its home, if this node leads it. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
         self._look()
         led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
         if led is None or led.leader.refusal is not None:
-            raise Refused(Reason.NOT_LEADER, f"the home of group {group!r} is not led here")
+            text = f"the home of group {group!r} is not led here"
+            raise Refused(Error.NOT_LEADER_OR_FOLLOWER, text)
         return led
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:

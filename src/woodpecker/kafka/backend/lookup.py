@@ -9,7 +9,8 @@ from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import records, refusals
 from woodpecker.streaming.core.records import VchannelRecord
@@ -77,7 +78,10 @@ class LedPartitions:
             raise refused_by(error) from error
 
     async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
-        """Give a partition the settings of its topic. Raises: Refused: GONE. Unavailable."""
+        """Give a partition the settings of its topic.
+
+        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION. Unavailable.
+        """
         fold = led.leader.sequencer.fold
         # Counting first means that a change during the read leads to another read.
         announced = led.leader.reconfigured.get(partition.vcid, 0)
@@ -104,17 +108,21 @@ class LedPartitions:
         return led.partitions.get(known.vcid)
 
     async def _record(self, topic: str, index: int) -> VchannelRecord:
-        """By its record, not by a cache. Raises: Refused: GONE, BAD_NAME."""
+        """By its record, not by a cache.
+
+        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION.
+        """
         name = records.partition_name(topic, index)
         try:
             key = VCHANNELS.key(name)
         except InvalidRequest as error:
-            raise Refused(Reason.BAD_NAME, str(error)) from error
+            raise Refused(Error.INVALID_TOPIC_EXCEPTION, str(error)) from error
         record = (await self._records.load(key)).record
         # A channel of its own may be named like a partition, and permissions were checked for the topic.
         is_other = record is not None and index != 0 and record.topic != topic
         if record is None or record.state is not records.Life.ACTIVE or is_other:
-            raise Refused(Reason.GONE, f"there is no partition {index} of topic {topic!r}")
+            text = f"there is no partition {index} of topic {topic!r}"
+            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
         return record
 
     async def _made(self, known: _Known) -> LedPartition:

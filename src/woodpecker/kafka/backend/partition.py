@@ -19,12 +19,12 @@ from woodpecker.kafka.ports import (
     Connection,
     Fetched,
     NewBatch,
-    Reason,
     Refused,
     StoredBatch,
     TimedOffset,
 )
 from woodpecker.kafka.topic_settings import batch_rules
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.records import VchannelRecord
@@ -99,10 +99,8 @@ class LedPartition:
             if not start <= offset <= self._view.end:
                 await self._prove()
                 if not start <= offset <= self._view.end:
-                    raise Refused(
-                        Reason.OUT_OF_RANGE,
-                        f"offset {offset} is not in {start} to {self._view.end}",
-                    )
+                    text = f"offset {offset} is not in {start} to {self._view.end}"
+                    raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
             found = Found(next=offset, max_bytes=max_bytes)
             if not await self._fetching.at_tail(found) and not found.batches:
                 await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms)
@@ -178,7 +176,7 @@ class LedPartition:
         await self._leader.prove()
         before = end if before == -1 else before
         if not 0 <= before <= end:
-            raise Refused(Reason.OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
+            raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
         if before <= await self._places.start():
             return await self._places.start()
         seq = await self._places.seq_of(before)
@@ -191,7 +189,7 @@ class LedPartition:
             raise refused(self._leader.refusal)
 
     async def _prove(self) -> None:
-        """Raises: Refused: NOT_LEADER, LATER."""
+        """Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
         try:
             await self._leader.prove()
         except refusals.Refused as error:

@@ -1,43 +1,47 @@
-"""Refusals of the streaming service as the broker has them."""
+"""Translates refusals of the streaming service into Kafka's error codes."""
 
 from __future__ import annotations
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.node.refusals import refusal_from
 
 _REASONS = {
-    ErrorCode.MOVED: Reason.NOT_LEADER,
-    ErrorCode.LATER: Reason.LATER,
-    ErrorCode.UNAVAILABLE: Reason.LATER,
-    ErrorCode.NOT_LEADER: Reason.LATER,
-    ErrorCode.UNKNOWN: Reason.UNKNOWN,
-    ErrorCode.GAP: Reason.GAP,
-    ErrorCode.STALE_PRODUCER: Reason.STALE_PRODUCER,
-    ErrorCode.GONE: Reason.GONE,
-    ErrorCode.NOT_FOUND: Reason.GONE,
-    ErrorCode.EXISTS: Reason.EXISTS,
-    ErrorCode.OUT_OF_RANGE: Reason.OUT_OF_RANGE,
-    ErrorCode.CORRUPT: Reason.CORRUPT,
+    ErrorCode.MOVED: Error.NOT_LEADER_OR_FOLLOWER,
+    ErrorCode.LATER: Error.LEADER_NOT_AVAILABLE,
+    ErrorCode.UNAVAILABLE: Error.LEADER_NOT_AVAILABLE,
+    ErrorCode.NOT_LEADER: Error.LEADER_NOT_AVAILABLE,
+    ErrorCode.UNKNOWN: Error.REQUEST_TIMED_OUT,
+    ErrorCode.GAP: Error.OUT_OF_ORDER_SEQUENCE_NUMBER,
+    ErrorCode.STALE_PRODUCER: Error.INVALID_PRODUCER_EPOCH,
+    ErrorCode.GONE: Error.UNKNOWN_TOPIC_OR_PARTITION,
+    ErrorCode.NOT_FOUND: Error.UNKNOWN_TOPIC_OR_PARTITION,
+    ErrorCode.EXISTS: Error.TOPIC_ALREADY_EXISTS,
+    ErrorCode.OUT_OF_RANGE: Error.OFFSET_OUT_OF_RANGE,
+    # Consumers would retry KAFKA_STORAGE_ERROR forever and never tell the application.
+    ErrorCode.CORRUPT: Error.CORRUPT_MESSAGE,
 }
 _INVALID = {
-    TOO_LARGE: Reason.TOO_LARGE,
-    BAD_TIME: Reason.BAD_TIME,
-    QUOTA: Reason.OVER_QUOTA,
+    TOO_LARGE: Error.MESSAGE_TOO_LARGE,
+    BAD_TIME: Error.INVALID_TIMESTAMP,
+    QUOTA: Error.POLICY_VIOLATION,
 }
-FOR_THE_MOMENT = frozenset({Reason.NOT_LEADER, Reason.LATER, Reason.UNKNOWN})
+FOR_THE_MOMENT = frozenset(
+    {Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT}
+)
 
 
 def refused(refusal: Refusal) -> Refused:
-    """The same, for the broker."""
+    """Return the refusal with Kafka's error code."""
     if refusal.kind is ErrorCode.INVALID:
-        return Refused(_INVALID.get(refusal.reason, Reason.INVALID), refusal.message)
-    return Refused(_REASONS.get(refusal.kind, Reason.LATER), refusal.message)
+        return Refused(_INVALID.get(refusal.reason, Error.INVALID_REQUEST), refusal.message)
+    return Refused(_REASONS.get(refusal.kind, Error.LEADER_NOT_AVAILABLE), refusal.message)
 
 
 def refused_by(error: WoodpeckerError) -> Refused:
-    """What a store below said, for the broker."""
+    """Return the error of a lower layer as a refusal with Kafka's error code."""
     return refused(refusal_from(error))

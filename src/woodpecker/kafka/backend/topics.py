@@ -18,8 +18,9 @@ from woodpecker.errors import (
     Overloaded,
     WoodpeckerError,
 )
-from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Reason, Refused, Topic, is_name
+from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Refused, Topic, is_name
 from woodpecker.kafka.topic_settings import NEED_ACTIVATION, OWN_LOG
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
@@ -96,7 +97,7 @@ class ChannelTopics:
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         """Make it, and wait until all partitions are served. Raises: Refused."""
         if not is_name(name):
-            raise Refused(Reason.BAD_NAME, f"{name!r}: {NAME_RULE}")
+            raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
         attributes, age_s = repaired(_attributes(settings), _age_s(settings.get(RETENTION)) or None)
         request = CreateChannel(
             name=name,
@@ -154,7 +155,7 @@ class ChannelTopics:
             found = await self._ask(Locate(names=names), f"find partitions of {head.name!r}")
             named = {channel.name: channel for channel in found.channels}
             if len(named) < len(names):
-                raise Refused(Reason.LATER, f"topic {head.name!r} is being deleted")
+                raise Refused(Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted")
             if len(self._parts) >= MOST_REMEMBERED:
                 self._parts.clear()
             known = self._parts[head.vcid] = [named[name] for name in names]
@@ -176,7 +177,7 @@ class ChannelTopics:
         )
 
     async def _served(self, head: Channel) -> Topic:
-        """When all of its partitions have a leader. Raises: Refused: LATER."""
+        """When all of its partitions have a leader. Raises: Refused: LEADER_NOT_AVAILABLE."""
         parts, runtime = await self._parts_of(head), self._env.runtime
         until_ms = runtime.monotonic_ms() + self._env.timeout_ms
         while True:
@@ -185,7 +186,7 @@ class ChannelTopics:
                 return topic
             if runtime.monotonic_ms() >= until_ms:
                 text = f"topic {head.name!r} is there, but not all of its partitions are served yet"
-                raise Refused(Reason.LATER, text)
+                raise Refused(Error.LEADER_NOT_AVAILABLE, text)
             await runtime.sleep_ms(LOOK_MS)
 
 
@@ -196,23 +197,23 @@ def _attributes(settings: Mapping[str, str]) -> Attributes:
 
 
 def _age_s(retention_ms: str | None) -> int:
-    """0: for ever. Raises: Refused: BAD_CONFIG."""
+    """0: for ever. Raises: Refused: INVALID_CONFIG."""
     try:
         return 0 if retention_ms is None else age_of(retention_ms) or 0
     except ValueError:
         text = f"{RETENTION}={retention_ms}: milliseconds, or -1 for ever"
-        raise Refused(Reason.BAD_CONFIG, text) from None
+        raise Refused(Error.INVALID_CONFIG, text) from None
 
 
-_REASONS: tuple[tuple[type[WoodpeckerError], Reason], ...] = (
-    (NotFound, Reason.GONE),
-    (AlreadyExists, Reason.EXISTS),
-    (InvalidRequest, Reason.INVALID),
-    (OutcomeUnknown, Reason.UNKNOWN),
-    (Overloaded, Reason.OVER_QUOTA),
+_REASONS: tuple[tuple[type[WoodpeckerError], Error], ...] = (
+    (NotFound, Error.UNKNOWN_TOPIC_OR_PARTITION),
+    (AlreadyExists, Error.TOPIC_ALREADY_EXISTS),
+    (InvalidRequest, Error.INVALID_REQUEST),
+    (OutcomeUnknown, Error.REQUEST_TIMED_OUT),
+    (Overloaded, Error.POLICY_VIOLATION),
 )
 
 
 def _refused(error: WoodpeckerError) -> Refused:
     reasons = (reason for kind, reason in _REASONS if isinstance(error, kind))
-    return Refused(next(reasons, Reason.LATER), str(error))
+    return Refused(next(reasons, Error.LEADER_NOT_AVAILABLE), str(error))

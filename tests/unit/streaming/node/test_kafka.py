@@ -20,7 +20,8 @@ from tests.unit.streaming.node.kit import (
 from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
-from woodpecker.kafka.ports import Connection, NewBatch, Reason, Refused
+from woodpecker.kafka.ports import Connection, NewBatch, Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.core import marks
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord
@@ -92,7 +93,7 @@ async def test_batches_get_dense_offsets_and_come_back_as_they_were_sent():
         assert (at_end.batches, at_end.start, at_end.end) == ([], 0, 3)
         with pytest.raises(Refused) as caught:
             await partition.fetch(4, 1 << 20, 0)
-        assert caught.value.reason is Reason.OUT_OF_RANGE
+        assert caught.value.reason is Error.OFFSET_OUT_OF_RANGE
 
 
 @on_virtual_time
@@ -100,7 +101,7 @@ async def test_a_repeat_gets_its_first_offset_a_gap_and_an_old_epoch_are_refused
     async with one_partition() as (_, _, partition):
         connection = Connection()
 
-        async def send(*values: bytes, epoch: int = 0, sequence: int) -> int | Reason:
+        async def send(*values: bytes, epoch: int = 0, sequence: int) -> int | Error:
             batch = new_batch(*values, producer=5, epoch=epoch, sequence=sequence)
             try:
                 return await partition.produce(batch, connection)
@@ -110,10 +111,10 @@ async def test_a_repeat_gets_its_first_offset_a_gap_and_an_old_epoch_are_refused
         assert await send(b"a", b"b", sequence=7) == 0, "an unknown one may begin anywhere"
         assert await send(b"c", sequence=9) == 2
         assert await send(b"a", b"b", sequence=7) == 0
-        assert await send(b"x", sequence=6) is Reason.GAP
-        assert await send(b"x", sequence=11) is Reason.GAP
+        assert await send(b"x", sequence=6) is Error.OUT_OF_ORDER_SEQUENCE_NUMBER
+        assert await send(b"x", sequence=11) is Error.OUT_OF_ORDER_SEQUENCE_NUMBER
         assert await send(b"d", epoch=1, sequence=0) == 3
-        assert await send(b"x", epoch=0, sequence=10) is Reason.STALE_PRODUCER
+        assert await send(b"x", epoch=0, sequence=10) is Error.INVALID_PRODUCER_EPOCH
         assert await read(partition) == numbered([b"a", b"b", b"c", b"d"])
 
 
@@ -174,7 +175,7 @@ async def test_the_next_owner_goes_on_and_reads_the_log():
         await cluster.assign(other)
         with pytest.raises(Refused) as caught:
             await partition.produce(new_batch(b"late"), connection)
-        assert caught.value.reason is Reason.NOT_LEADER
+        assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
         after = await opened(cluster, other)
         assert after.leader_epoch > partition.leader_epoch
         assert await after.end_offset() == 60
@@ -248,7 +249,7 @@ async def test_messages_from_before_the_level_rose_count_down_from_there(
             await producing.ack()
         with pytest.raises(Refused) as caught:
             await opened(cluster, member)
-        assert caught.value.reason is Reason.LATER
+        assert caught.value.reason is Error.LEADER_NOT_AVAILABLE
         await raise_level(cluster.admin)
         await cluster.runtime.sleep_ms(1_500)
         partition = await opened(cluster, member)
@@ -281,7 +282,7 @@ async def test_a_replaced_leader_does_not_say_for_ever_that_there_is_nothing_new
         await cluster.runtime.sleep_ms(100)
         with pytest.raises(Refused) as caught:
             await partition.fetch(1, 1 << 20, 0)
-        assert caught.value.reason is Reason.NOT_LEADER
+        assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
 
 
 @on_virtual_time
@@ -299,11 +300,11 @@ async def test_who_waits_for_a_deleted_partition_hears_of_it():
         ):
             with pytest.raises(Refused) as caught:
                 await work
-            assert caught.value.reason is Reason.GONE
+            assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION
         await cluster.admin.change(
             VCHANNELS.key(NAME),
             lambda _: VchannelRecord(name=NAME, vcid=VCID, pchannel=P, state=Life.DELETED),
         )
         with pytest.raises(Refused) as caught:
             await LedPartitions(member.node, cluster.admin).open(NAME, 0)
-        assert caught.value.reason is Reason.GONE
+        assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION

@@ -12,7 +12,8 @@ from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
 from woodpecker.kafka.backend import groups as driver
 from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.ports import GroupLog, Reason, Refused
+from woodpecker.kafka.ports import GroupLog, Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import groups as rules
 from woodpecker.streaming.core.groups import Committed, Generation
@@ -52,7 +53,7 @@ async def test_commits_and_generations_are_there_for_the_next_owner():
         for wrong in (log.commit("g", {1: Committed(offset=9)}), log.prove()):
             with pytest.raises(Refused) as caught:
                 await wrong
-            assert caught.value.reason is Reason.NOT_LEADER
+            assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
         async with asyncio.timeout(10):
             await log.ended()
         with pytest.raises(Refused):

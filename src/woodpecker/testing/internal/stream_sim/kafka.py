@@ -12,7 +12,8 @@ from typing import TypeVar
 
 from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.topics import ChannelTopics
-from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Reason, Refused
+from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Refused
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.testing.internal.stream_sim.books import Book, Sent
@@ -22,7 +23,9 @@ from woodpecker.testing.sim.world import Machine
 
 CALL_S = 8.0
 FETCH_BYTES = 300
-AGAIN = frozenset({Reason.NOT_LEADER, Reason.LATER, Reason.UNKNOWN})
+AGAIN = frozenset(
+    {Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT}
+)
 
 T = TypeVar("T")
 
@@ -39,7 +42,7 @@ class Line:
         """Node and vcid of partition 0. Raises: Refused."""
         found = await self._topics.find([topic])
         if not found:
-            raise Refused(Reason.GONE, f"there is no topic {topic}")
+            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
         return found[0].partitions[0].leader, found[0].partitions[0].vcid
 
     async def call(self, node: str, work: Callable[[Side], Awaitable[T]]) -> T:
@@ -53,7 +56,7 @@ class Line:
             and not machine.has_ended
         ]
         if not there:
-            raise Refused(Reason.NOT_LEADER, f"{node or 'nobody'} does not answer")
+            raise Refused(Error.NOT_LEADER_OR_FOLLOWER, f"{node or 'nobody'} does not answer")
         server = self._machine.rng.choice(there)
         side = town.sides[server.name]
 
@@ -181,13 +184,14 @@ class KafkaProducerUser:
             self._town.coverage["kafka batch acknowledged"] += 1
         elif not isinstance(answer, Refused):
             raise answer
-        elif answer.reason is Reason.GAP and batch is not self._waiting[0]:
+        elif answer.reason is Error.OUT_OF_ORDER_SEQUENCE_NUMBER and batch is not self._waiting[0]:
             self._town.coverage["kafka batch behind a gap"] += 1
         elif answer.reason not in AGAIN:
-            self._town.fail("S17", f"{batch.sent.payloads} is refused: {answer.reason}, {answer}")
+            text = f"{batch.sent.payloads} is refused: {answer.reason.name}, {answer}"
+            self._town.fail("S17", text)
             self._waiting.remove(batch)
         else:
-            self._town.coverage[f"kafka batch refused: {answer.reason}"] += 1
+            self._town.coverage[f"kafka batch refused: {answer.reason.name}"] += 1
 
 
 class KafkaReaderUser:
@@ -215,8 +219,8 @@ class KafkaReaderUser:
                 await asyncio.sleep(self._machine.rng.random() * AGAIN_S)
 
     async def _refused(self, line: Line, at: int, refused: Refused) -> int:
-        self._town.coverage[f"kafka reader refused: {refused.reason}"] += 1
-        if refused.reason is Reason.OUT_OF_RANGE:
+        self._town.coverage[f"kafka reader refused: {refused.reason.name}"] += 1
+        if refused.reason is Error.OFFSET_OUT_OF_RANGE:
             if self._town.plan.retention_age_s is None:
                 self._town.fail("S17", f"{self._machine.name} at {at}: {refused}")
             try:
@@ -224,7 +228,8 @@ class KafkaReaderUser:
             except (Refused, TimeoutError):
                 return at
         if refused.reason not in AGAIN:
-            self._town.fail("S17", f"{self._machine.name} at {at}: {refused.reason}, {refused}")
+            text = f"{self._machine.name} at {at}: {refused.reason.name}, {refused}"
+            self._town.fail("S17", text)
         return at
 
     async def _begin(self, line: Line) -> int:
