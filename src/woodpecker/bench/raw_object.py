@@ -81,9 +81,8 @@ async def repeated(
     async def lane(number: int) -> None:
         last = begin
         while last - begin < seconds:
-            size = await one(
-                number
-            )  # not in one statement with +=: that reads the sum before it waits
+            # Not in one statement with +=: that reads the sum before it waits.
+            size = await one(number)
             end = now()
             done.bytes += size
             done.entries += 1

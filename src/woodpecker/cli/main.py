@@ -141,7 +141,6 @@ def main() -> None:
     if os.environ.get("_WOODPECKER_COMPLETE") is None:
         gc.freeze()  # what is loaded now stays: collections need not look at it again
         gc.set_threshold(50_000)
-    os.environ.setdefault(
-        "GRPC_VERBOSITY", "NONE"
-    )  # its own log of broken connections is ours to tell
+    # Its own log of broken connections is ours to tell.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     app(prog_name="woodpecker")

@@ -248,13 +248,14 @@ class Queue:
         if supplied is None and self.policy in _WITHOUT_STAMPS:
             return None
         previous = self.last_timestamp_us
+        # No look at each.
         if (
             self.policy == "exact"
             and isinstance(supplied, range)
             and supplied.step == 1
             and previous <= supplied[0]
             and supplied[-1] < 1 << 63
-        ):  # no look at each
+        ):
             self.last_timestamp_us = supplied[-1]
             return list(supplied)
         clock = self._now_us()

@@ -28,9 +28,8 @@ from woodpecker.storage.base import ObjectStore
 
 TAIL_GUESS_BYTES = 64 << 10
 RANGE_BYTES = 8 << 20
-LOCAL_RANGE_BYTES = (
-    1 << 20
-)  # a read costs no money there, and appends wait while a range is checked
+# A read costs no money there, and appends wait while a range is checked.
+LOCAL_RANGE_BYTES = 1 << 20
 
 OnBlock = Callable[[Block], None]
 

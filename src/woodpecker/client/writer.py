@@ -53,9 +53,8 @@ class LogWriter:
         self._queue = self._committer.queue
         self._put_plain = self._queue.put_plain
         self._new_future: Callable[[], asyncio.Future[Any]]
-        self._new_future = partial(
-            asyncio.Future, loop=self._committer.loop
-        )  # without a Python frame
+        # Without a Python frame.
+        self._new_future = partial(asyncio.Future, loop=self._committer.loop)
         self._sessions = self._committer.sessions
         self._producer = producer
         self._producer_epoch = 0
@@ -121,9 +120,8 @@ class LogWriter:
             if future is not None:
                 return future
         data = as_payload(payload)
-        if (
-            self._committer.room.is_crowded and self._committer.shut is None
-        ):  # nobody overtakes who waits
+        # Nobody overtakes who waits.
+        if self._committer.room.is_crowded and self._committer.shut is None:
             pairs = None if headers is None else [as_headers(headers)]
             raise self._queue.overloaded(cost_of(len(data), 1, pairs))
         return self._submit(data, headers, timestamp_us, expect_seq)
@@ -222,9 +220,8 @@ class LogWriter:
                     f"{len(given)} headers or timestamps for {len(payloads)} entries: one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
-        if (
-            self._committer.room.is_crowded and self._committer.shut is None
-        ):  # nobody overtakes who waits
+        # Nobody overtakes who waits.
+        if self._committer.room.is_crowded and self._committer.shut is None:
             raise self._queue.overloaded(cost_of(size, len(payloads), pairs))
         return self._submit_many(payloads, size, pairs, stamps, None, mark)
 
@@ -461,9 +458,8 @@ class LogWriter:
             await end[0]
         finally:
             await self.close()
-        if (
-            self._committer.error is not None
-        ):  # the end stands, but the manifest does not say so yet
+        # The end stands, but the manifest does not say so yet.
+        if self._committer.error is not None:
             raise copy(self._committer.error)
         return self._committer.visible
 

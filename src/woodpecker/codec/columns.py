@@ -22,9 +22,8 @@ MAX_PRODUCER_BYTES = 200
 MAX_CALLER_COLUMN_BYTES = 64 << 10
 
 _U32 = struct.Struct("<I")
-_BATCH = struct.Struct(
-    "<IIQQII"
-)  # first, count, producer epoch, sequence, id length, column length
+# first, count, producer epoch, sequence, id length, column length.
+_BATCH = struct.Struct("<IIQQII")
 _CONTROL = struct.Struct("<IIQ")  # kind, id length, epoch
 _END_LOG, _GRANT, _DROP = 1, 2, 3
 

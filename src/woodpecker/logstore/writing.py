@@ -110,9 +110,8 @@ class Writing:
         )
         if decision.verdict is Verdict.STORE:
             if copy is not None:
-                copy.heard_ms = (
-                    self._runtime.monotonic_ms()
-                )  # also where there is no room: it lives
+                # Also where there is no room: it lives.
+                copy.heard_ms = self._runtime.monotonic_ms()
             self._admit(copy, len(payload), self._upkeep.admits(len(payload)))
             copy = copy or self._new_copy(target, request.name, decision)
             self._store(Kind.BLOCK, copy, decision, header, payload,

@@ -31,9 +31,8 @@ class DiskReserve:
             return
         fit_in(fd, self._path.parent)
         try:
-            missing = (
-                RESERVE_BYTES - os.fstat(fd).st_blocks * 512
-            )  # a copy of the file may have holes
+            # A copy of the file may have holes.
+            missing = RESERVE_BYTES - os.fstat(fd).st_blocks * 512
             size = RESERVE_BYTES - max(0, missing - free)
             if missing > 0 and size >= BLOCK_BYTES:
                 os.posix_fallocate(fd, 0, size - size % BLOCK_BYTES)

@@ -34,9 +34,8 @@ from woodpecker.storage.url import StoreSettings
 SDK_ERRORS = (BaseError, FileNotFoundError, ValueError, OSError)
 
 _STATUS = re.compile(r"status(?: code)?: (\d{3})\b")
-_CODE = re.compile(
-    r"<Code>([^<]{1,80})</Code>|\(code: (\w{1,80})\)"
-)  # of a request; of one key of many
+# Of a request; of one key of many.
+_CODE = re.compile(r"<Code>([^<]{1,80})</Code>|\(code: (\w{1,80})\)")
 _MESSAGE = re.compile(r"<Message>([^<\n]{1,300})")
 _KIND = re.compile(r"HttpError \{\s*kind: (\w+)")
 _ENDPOINT = re.compile(r"https?://[^/\s?]+")

@@ -15,10 +15,11 @@ from woodpecker.streaming.requests import Reach, Reached
 
 ANSWER_MS = 2_000
 WITNESSES = 100  # more are not asked
+# Whoever refuses for another reason is there.
 NOT_THERE = (
     ErrorCode.UNAVAILABLE,
     ErrorCode.UNKNOWN,
-)  # whoever refuses for another reason is there
+)
 
 
 class ReachabilityProbe:

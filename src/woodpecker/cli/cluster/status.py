@@ -73,9 +73,8 @@ async def look(session: Session, client: Client) -> Cluster:
     found = [stored.record for stored in await NodeRecords(store, env.runtime).all()]
     journals = [record for record in found if record.state is not NodeState.FORGOTTEN]
     there = cluster_of(client)
-    members = await stream_nodes.facts(
-        session, client, records
-    )  # first: loading gRPC holds up the loop
+    # first: loading gRPC holds up the loop.
+    members = await stream_nodes.facts(session, client, records)
     answers = await asyncio.gather(*(nodes.answers(record, there) for record in journals))
     return Cluster(
         members=members,

@@ -81,9 +81,8 @@ async def _dialer(session: Session, client: Client) -> Dialer | None:
 async def _facts(record: NodeRecord, dialer: Dialer | None) -> dict[str, Any]:
     status = None if dialer is None or not record.is_up else await _status(record, dialer)
     answers = status is not None and status.incarnation == record.incarnation
-    is_gone = not answers and not (
-        record.is_up and dialer is None
-    )  # without a dialer nobody was asked
+    # Without a dialer nobody was asked.
+    is_gone = not answers and not (record.is_up and dialer is None)
     return {
         "node": record.node,
         "role": ROLE,

@@ -35,9 +35,8 @@ class View:
         self.vcid = vcid
         self.end = leader.sequencer.acked_offset(vcid)
         self._recent: deque[tuple[int, int]] = deque(maxlen=RECENT)  # first offset, slot
-        self._places: OrderedDict[int, Place] = (
-            OrderedDict()
-        )  # by offset: from where to look for it
+        # By offset: from where to look for it.
+        self._places: OrderedDict[int, Place] = OrderedDict()
         self._watchers: dict[int, Callable[[], None]] = {}
         self._made = 0
         self._listeners = leader.listeners

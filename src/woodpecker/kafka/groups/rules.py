@@ -363,9 +363,8 @@ class _Rules:
         error = member_error(self.group, key, event.instance)
         if not error:
             self._remove(key)
-        self._reply(
-            event.call, error
-        )  # the last one to leave has left for the next coordinator, too
+        # The last one to leave has left for the next coordinator, too.
+        self._reply(event.call, error)
 
     def _remove(self, *ids: str) -> None:
         for key in ids:

@@ -32,9 +32,8 @@ from woodpecker.segments.quorum.links import Links
 from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 
-FIRST_BYTES = (
-    256 << 10
-)  # of the first answer; doubles up to the next, so that small reads stay small
+# Of the first answer; doubles up to the next, so that small reads stay small.
+FIRST_BYTES = 256 << 10
 MOST_BYTES = 4 << 20  # one such answer is used while the next one comes
 TAIL_BYTES = 256 << 10  # with the answer to a long wait
 READ_MS = 5_000  # for an answer; then another member is asked
@@ -100,9 +99,8 @@ class QuorumSource:
         self._ordered_ms = 0.0
         self._next = 0  # where the last reading stopped: block number, and its base seq
         self._next_seq = self._base_seq
-        self._before: bytes | None = bytes.fromhex(
-            ref.segment.prev_digest
-        )  # digest before ``_next``
+        # Digest before ``_next``.
+        self._before: bytes | None = bytes.fromhex(ref.segment.prev_digest)
         self._ahead: _Shown | None = None  # came with a wait: from block ``_next`` on
 
     # --- the port ---

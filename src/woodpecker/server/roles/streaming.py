@@ -55,12 +55,13 @@ OPEN = (
 _log = logging.getLogger("woodpecker.streaming")
 
 CONSOLE_TIMEOUT_S = 10.0  # a person waits
+# Those of a member that can be set.
 STREAM = (
     "pchannels",
     "session_ttl_ms",
     "beat_ms",
     "tail_bytes",
-)  # those of a member that can be set
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

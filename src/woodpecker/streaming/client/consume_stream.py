@@ -215,9 +215,8 @@ class ConsumeLane:
     def _on_refused(self, consumer: Consumer, refusal: Refusal, entry: MapEntry) -> None:
         """Only this one has ended. If the owner has gone, the map or the end of the stream tells all."""
         consumer.is_on = False
-        is_back = (
-            refusal.reason == QUOTA and consumer.next is not None
-        )  # his old place may count still
+        # His old place may count still.
+        is_back = refusal.reason == QUOTA and consumer.next is not None
         if refusal.kind not in HANDLED and not is_back:
             consumer.end(as_error(refusal, "consuming"))
             return

@@ -21,9 +21,8 @@ from woodpecker.errors import (
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
-ROUTING = frozenset(
-    {ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.NOT_LEADER}
-)  # somebody else may do it
+# Somebody else may do it.
+ROUTING = frozenset({ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.NOT_LEADER})
 WAITING = frozenset({ErrorCode.LATER, ErrorCode.UNAVAILABLE})  # the same one may do it later
 HANDLED = ROUTING | WAITING | {ErrorCode.GAP}  # never shown before the deadline
 

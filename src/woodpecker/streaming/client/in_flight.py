@@ -111,9 +111,8 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
             return Verdict.AGAIN
         case ErrorCode.EXPIRED if may_renew:
             return Verdict.RENEW
-    if (
-        refusal.kind is ErrorCode.ABORTED
-    ):  # no part of the transaction is ever seen, whatever was written
+    # No part of the transaction is ever seen, whatever was written.
+    if refusal.kind is ErrorCode.ABORTED:
         return Verdict.DROP
     if draft.was_cut:
         return Verdict.END

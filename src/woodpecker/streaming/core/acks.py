@@ -36,9 +36,8 @@ class Acks:
         self._most = most
         self._record = ranges  # acknowledged before this attach
         self._reached = done  # all below it was delivered
-        self._messages: OrderedDict[int, _Message] = (
-            OrderedDict()
-        )  # by number, from the oldest unacknowledged one on
+        # By number, from the oldest unacknowledged one on.
+        self._messages: OrderedDict[int, _Message] = OrderedDict()
         self._waiting: OrderedDict[Position, _Message] = OrderedDict()  # not acknowledged
         self._number = 0  # of the next one
         self._runs = 0  # of acknowledged ones, one after another, in _messages

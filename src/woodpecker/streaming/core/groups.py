@@ -15,9 +15,8 @@ from zlib import crc32
 RECORD_ROOM_BYTES = 65_280  # a column holds 64 KiB, and its numbers take some of that
 MEMBER_BYTES = 24  # at most, without its strings
 KEPT_US = 7 * 24 * 3_600_000_000  # without members and commits
-SAID_AGAIN_US = (
-    24 * 3_600_000_000
-)  # a commit that changes nothing shows now and then that it is needed
+# A commit that changes nothing shows now and then that it is needed.
+SAID_AGAIN_US = 24 * 3_600_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -112,9 +112,8 @@ class TailBuffer(Generic[Content]):
             slot = self._slots[self._head]
             if slot.meta is not None and slot.end > visible:
                 break
-            self._slots[self._head] = structs.replace(
-                slot, content=None
-            )  # only the list waits for a sweep
+            # Only the list waits for a sweep.
+            self._slots[self._head] = structs.replace(slot, content=None)
             self._head += 1
             freed += slot.size_bytes
             if slot.meta is not None:

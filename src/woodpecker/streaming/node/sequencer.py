@@ -250,9 +250,8 @@ class Sequencer:
             raise
         self.refused = ""
         size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
-        self.fold.apply(
-            meta
-        )  # before it can be in the log: what cannot be folded must not get there
+        # Before it can be in the log: what cannot be folded must not get there.
+        self.fold.apply(meta)
         try:
             future = self._writer.submit_many(
                 messages.payloads,

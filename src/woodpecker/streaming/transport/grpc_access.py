@@ -41,9 +41,8 @@ def server_credentials(access: Access) -> grpc.ServerCredentials | None:
     first = files.look()
     assert first is not None
     look: Any = files.look  # grpc takes None for "as before", which its types do not say
-    asks = (
-        access.tls_ca is not None and access.asks_certificates
-    )  # grpc for Python knows no "if there is one"
+    # Grpc for Python knows no "if there is one".
+    asks = access.tls_ca is not None and access.asks_certificates
     return grpc.dynamic_ssl_server_credentials(first, look, require_client_authentication=asks)
 
 

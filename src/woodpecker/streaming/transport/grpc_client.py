@@ -341,7 +341,6 @@ class GrpcStream:
     def _refusal(self, error: grpc.aio.AioRpcError) -> Refusal:
         found = refusal_of(error, self.what)
         if self._identity.is_to_try_again(self._address, error):
-            return replace(
-                found, kind=ErrorCode.UNKNOWN
-            )  # as if it was cut: the next one gets through
+            # As if it was cut: the next one gets through.
+            return replace(found, kind=ErrorCode.UNKNOWN)
         return found

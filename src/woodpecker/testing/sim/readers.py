@@ -51,9 +51,8 @@ class ReadingRole(Role):
                         break
         except WoodpeckerError as error:
             if isinstance(error, OutOfRange) and count:
-                self.recorder.ok(
-                    number, count
-                )  # trimmed while it read on: no matter of where it began
+                # Trimmed while it read on: no matter of where it began.
+                self.recorder.ok(number, count)
             else:
                 self.recorder.failed(number, error)
             raise

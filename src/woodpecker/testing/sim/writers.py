@@ -187,9 +187,8 @@ class WriterRole(Role):
         batch = pending.get(self._producer)
         if batch is None:
             batch = pending[self._producer] = Batch(0, [self.make()])
-        is_newest = (
-            writer.epoch == self._opened.newest_epoch
-        )  # who slept since he opened knows less
+        # Who slept since he opened knows less.
+        is_newest = writer.epoch == self._opened.newest_epoch
         if is_newest and writer.next_sequence not in (batch.sequence, batch.sequence + 1):
             self.machine.world.fail(
                 "I1", f"{self.machine.name}: {self._producer} is at {writer.next_sequence}, its "

@@ -434,9 +434,8 @@ def _refused(session: int, sequence: int, refusal: Refusal) -> frames.BatchRefus
 
 def _refusal_of(error: WoodpeckerError, sequencer: Sequencer) -> Refusal:
     """Of a batch that was not taken by the line."""
-    if (
-        isinstance(error, NotWritten) and sequencer.ended is None
-    ):  # no room in the queue or on the disk
+    # No room in the queue or on the disk.
+    if isinstance(error, NotWritten) and sequencer.ended is None:
         return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
     if isinstance(error, InvalidRequest):
         return Refusal(kind=ErrorCode.INVALID, message=str(error))

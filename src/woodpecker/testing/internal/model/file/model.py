@@ -297,9 +297,8 @@ class FileModel:
             for left in range(world.durable, world.on_drive + 1):
                 yield f"the power fails; {left} blocks are on the disk", self._rebooted(world, left)
         is_unread = all(taker.phase in (IDLE, "taken") for taker in world.takers)
-        is_published = (
-            0 < world.durable <= world.published
-        )  # nothing else is promised to be noticed
+        # Nothing else is promised to be noticed.
+        is_published = 0 < world.durable <= world.published
         if world.damages < setup.damages and is_published and is_unread:
             left = world.durable - 1
             yield (

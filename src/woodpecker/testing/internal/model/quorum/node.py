@@ -28,10 +28,11 @@ from woodpecker.core.replica import (
 )
 from woodpecker.testing.internal.model.quorum.rules import Rules
 
+# Incarnation in the manifest; of a node after its disk was lost or cut.
 OLD, NEW = (
     "a" * 32,
     "b" * 32,
-)  # incarnation in the manifest; of a node after its disk was lost or cut
+)
 TARGET = Target(log_id="L", segment_id=0, epoch=1, incarnation=OLD)
 FENCE = FenceMark(epoch=2, token="t")
 HEALTHY = Identity(node="n", incarnation=OLD)

@@ -172,9 +172,8 @@ class SegmentModel:
         if wrong is not None:
             raise Broken(wrong, move=f"begin to {effect}")
         is_chosen = at.is_chosen or effect in {Effect.ROLL, Effect.CLOSE}
-        stopped = (
-            0 if effect is Effect.DRAIN else at.stopped
-        )  # looking for the end has its own time
+        # Looking for the end has its own time.
+        stopped = 0 if effect is Effect.DRAIN else at.stopped
         return at._replace(doing=effect, is_chosen=is_chosen, stopped=stopped)
 
     def _wrong(self, at: World, effect: Effect) -> str | None:  # noqa: PLR0911  one answer a rule
