@@ -1,1 +1,1 @@
-"""A streaming node: serves the channels it owns under a term."""
+"""The streaming node, which serves the channels of the pchannels that are assigned to it."""

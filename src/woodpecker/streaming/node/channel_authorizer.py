@@ -1,4 +1,8 @@
-"""A caller at a node: requests and batches name channels by number, so the node that knows the names judges them."""
+"""Permission checks for the requests and batches that reach a node.
+
+They identify channels by number while grants use names, so the node that knows the names checks
+them.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,10 @@ _NOT_LOOKED_UP = Refusal(
 
 
 class ChannelAuthorizer:
-    """Who has opened a stream, or asks. Made in the task that serves him."""
+    """Checks the channel permissions of the principal behind one stream or request.
+
+    Create it in the task that serves the principal, because it reads ``PRINCIPAL``.
+    """
 
     def __init__(self, authorizer: Authorizer) -> None:
         self.principal = PRINCIPAL.get()
@@ -37,7 +44,11 @@ class ChannelAuthorizer:
         self._known: dict[tuple[Right, int], Refusal | None] = {}
 
     def problem(self, right: Right, fold: Fold, vcid: int) -> Refusal | None:
-        """Why he may not do that to a channel; None: he may, or there is none. Cheap: asked for each batch."""
+        """Return the refusal if the principal lacks the permission ``right`` on a channel.
+
+        Returns None if the principal has it or the channel does not exist. The result is cached,
+        because this is called for every batch.
+        """
         if self.is_member:
             return None
         if self._rules is not self._authorizer.rules:
@@ -55,10 +66,11 @@ class ChannelAuthorizer:
         return self._known[right, vcid]
 
     async def look_up(self, records: StreamRecords, fold: Fold, vcid: int) -> None:
-        """Call this before ``problem`` and ``check``: the log does not say whether ``db:1`` is a partition of ``db``.
+        """Find out which topic a channel belongs to. Call this before ``problem`` and ``check``.
 
-        It reads the channel's record once, and only if a grant depends on it. While the store is unreachable the
-        caller is told to try again later.
+        The log does not say whether ``db:1`` is a partition of ``db``. This reads the channel's
+        record once, and only if a grant depends on it. While the store is unreachable, the checks
+        tell the client to try again later.
         """
         channel, topics = fold.vchannels.get(vcid), self._authorizer.topics
         if (
@@ -87,7 +99,10 @@ class ChannelAuthorizer:
         return gone(vcid) if is_unseen else refusal
 
     def check(self, request: Request[Any], fold: Fold) -> Request[Any]:
-        """The request as it is meant. Raises: Refused: he may not ask that."""
+        """Authorize a request and return it, with any producer id scoped to the principal.
+
+        Raises: Refused: the principal may not make this request.
+        """
         if self.is_member:
             return request
         refusal = None
@@ -95,7 +110,8 @@ class ChannelAuthorizer:
             case requests.GetReadPoint(vcid=vcid):
                 refusal = self.problem(Right.READ, fold, vcid)
                 if refusal is not None and refusal.kind is ErrorCode.DENIED:
-                    refusal = None  # writers may ask how far it is
+                    # A principal that can see the channel, such as a writer, may ask for its end.
+                    refusal = None
             case requests.ListCursors(vcid=vcid):
                 refusal = (
                     self.problem(Right.READ, fold, vcid)
@@ -115,7 +131,7 @@ class ChannelAuthorizer:
         return request
 
     def note_done(self, request: Request[Any], fold: Fold) -> None:
-        """Add a request that has succeeded to the audit trail, if it drops messages or a subscription's position."""
+        """Add a successful request to the audit log if it drops messages or a cursor position."""
         match request:
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 what = "trim channel"

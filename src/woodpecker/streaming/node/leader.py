@@ -1,11 +1,4 @@
-"""One life of an owner: from the log taken over to the writer's end.
-
-[C29] Nothing of a life is used in the next one. (Its tables hold what may not be in the log: a repeat would be answered with a
-place that the log never got.)
-
-It holds what serves a pchannel: the line (writer and fold), the tail buffer, runs of the log, timers,
-and whoever is connected. ``owner.py`` begins and ends lives.
-"""
+"""The leader of a pchannel during one term, and the context that a node's leaders share."""
 
 from __future__ import annotations
 
@@ -62,7 +55,7 @@ _log = logging.getLogger("woodpecker.streaming")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeContext:
-    """What all lives of a node share."""
+    """The services and settings that all pchannel leaders on one node share."""
 
     runtime: Runtime
     records: StreamRecords
@@ -77,22 +70,30 @@ class NodeContext:
 
 
 class Connected(Protocol):
-    """A stream that this life serves."""
+    """A Produce or Consume stream that is connected to a leader."""
 
     def leave(self, last: frames.Moved) -> None:
-        """This life has ended; say so, after all that is answered."""
+        """Tell the client that the leader has stopped, after the responses already queued."""
 
     def tell_rate(self, rate_bytes_s: int) -> None:
-        """Producers may send so fast from now on."""
+        """Notify the stream of the rate at which producers may send from now on."""
 
 
 class PchannelLeader:
-    """See the module; it is ``Serving`` for consumers. One event loop.
+    """Serves one pchannel from the take-over of its log until the log writer ends.
+
+    It holds the sequencer (writer and fold), the tail buffer, the cached runs of the log, the
+    transaction timers and the connected streams. ``PchannelOwner`` creates and stops leaders, and
+    consumers see one through the ``Serving`` protocol. Use it from one event loop.
+
+    No state of one leader is reused by the next [C29]. Its tables may contain batches that never
+    reached the log, so a retried batch would be answered with a position that does not exist.
 
     Args:
-        fold: up to the writer's next seq. index: of its offsets.
+        fold: the log's tables, folded up to the writer's next seq.
+        index: the offset index that belongs to ``fold``.
         earliest: the first seq that can be read.
-        level: of features in force.
+        level: the feature level in force.
     """
 
     def __init__(
@@ -135,10 +136,11 @@ class PchannelLeader:
         self.listeners = TailListeners()
         self.rate = RateState()
         self.counts = Counts(context.observer, name)
-        self.consumers = 0  # of all streams, also those that are about to begin
-        self.reading = 0  # those of them that read the log
-        self.written_bytes = 0  # acknowledged since the life began
-        self.reconfigured: dict[int, int] = {}  # how often each vcid's settings may have changed
+        self.consumers = 0  # on all streams, including consumers that are still starting
+        self.reading = 0  # consumers that read from the log instead of the tail buffer
+        self.written_bytes = 0  # acknowledged since this leader started
+        # For each vcid, how many times its settings may have changed.
+        self.reconfigured: dict[int, int] = {}
         self._first_steps = IdleSteps(step_us=settings.tick_step_us, most_us=settings.tick_ahead_us)
         self._steps = self._first_steps
         self._streams: dict[int, Connected] = {}
@@ -151,18 +153,21 @@ class PchannelLeader:
         self._level = level
         self._level_looked_ms = 0.0
 
-    # --- begin and end ---
+    # --- starting and stopping ---
 
     async def record_term(self) -> None:
-        """Write the term record; once it is acknowledged the life serves. Raises: what has ended the writer."""
+        """Write the term record. The leader may serve once it is acknowledged.
+
+        Raises: the error that ended the writer.
+        """
         limits = TableLimits(sessions=self.settings.sessions_per_pchannel)
         body = Term(incarnation=self.context.incarnation, features=self._level, limits=limits)
         await self.written(self.sequencer.write_control(body, term=self.term))
 
     async def follow_level(self) -> None:
-        """If the store's feature level was raised since this life began: say so in the log.
+        """Write a new term record if the store's feature level was raised after this leader began.
 
-        Raises: what ended the writer; Unavailable.
+        Raises: the error that ended the writer; Unavailable.
         """
         now_ms = self.runtime.monotonic_ms()
         if self._level >= LEVEL or now_ms < self._level_looked_ms + LOOK_AT_LEVEL_MS:
@@ -174,12 +179,18 @@ class PchannelLeader:
             await self.record_term()
 
     async def record_close(self) -> None:
-        """Write the close record: when it is acknowledged, so is all before it. Raises: as ``record_term``."""
+        """Stop admitting batches, write the close record and wait for it and all earlier batches.
+
+        Raises: the error that ended the writer.
+        """
         self.stop_admitting("this owner leaves")
         await self.written(self.sequencer.write_control(Close()))
 
     async def written(self, meta: BatchMeta) -> None:
-        """Wait until all up to ``facts`` is acknowledged. Raises: NotWritten, OutcomeUnknown, Fenced."""
+        """Wait until the batch ``meta`` and all earlier batches are acknowledged.
+
+        Raises: NotWritten, OutcomeUnknown, Fenced.
+        """
         try:
             await self.settled()
         except Refused:
@@ -187,7 +198,7 @@ class PchannelLeader:
                 raise (self.sequencer.ended or NotWritten("this life has ended")) from None
 
     async def settled(self) -> None:
-        """Wait until all sequenced so far is acknowledged. Raises: Refused: MOVED."""
+        """Wait until everything sequenced so far is acknowledged. Raises: Refused (MOVED)."""
         done: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
 
         def answer(refusal: Refusal | None) -> None:
@@ -200,17 +211,17 @@ class PchannelLeader:
             raise Refused(refusal)
 
     def stop_admitting(self, why: str) -> None:
-        """Everything that comes from now on is told to go elsewhere."""
+        """Refuse all further requests with MOVED."""
         self._closing = self._closing or moved(why)
 
     def leave(self, term: int, address: str = "") -> None:
-        """Tell everybody connected to go elsewhere."""
+        """Send a Moved frame to every connected stream."""
         last = frames.Moved(pchannel=self.name, term=term, address=address)
         for stream in list(self._streams.values()):
             stream.leave(last)
 
     async def close(self) -> None:
-        """Let go of everything but the writer."""
+        """Release everything except the log writer, which the owner closes."""
         self._is_closed = True
         if self._looking is not None:
             self._looking.cancel()
@@ -221,33 +232,33 @@ class PchannelLeader:
 
     @property
     def memory_bytes(self) -> int:
-        """What it holds of messages, about."""
+        """The approximate size of the messages that this leader holds in memory."""
         return self.tail.size_bytes + self.runs.size_bytes + self.sequencer.queued_bytes
 
-    # --- who is connected ---
+    # --- connected streams ---
 
     def join(self, stream: Connected) -> int:
-        """A stream is served from now on. Returns: its number, to part with."""
+        """Register a connected stream and return the number to pass to ``part``."""
         self._joined += 1
         self._streams[self._joined] = stream
         return self._joined
 
     def part(self, number: int) -> None:
-        """A stream has ended."""
+        """Unregister a stream that has ended."""
         self._streams.pop(number, None)
 
     # --- admission ---
 
     @property
     def refusal(self) -> Refusal | None:
-        """Why nothing is admitted; None: it serves."""
+        """The reason why the leader admits nothing, or None while it is serving."""
         if self.sequencer.ended is not None:
             return moved(str(self.sequencer.ended))
         return self._closing
 
     @property
     def pressure(self) -> Pressure:
-        """What speaks against a batch now, beside its own state. An empty queue takes any batch."""
+        """The current backpressure on new batches. An empty queue accepts a batch of any size."""
         settings, queued = self.settings, self.sequencer.queued_bytes
         room = settings.queue_bytes - queued if queued else _ROOMY_BYTES
         return Pressure(
@@ -257,7 +268,7 @@ class PchannelLeader:
         )
 
     def pressure_on(self, vcid: int) -> Pressure:
-        """The same for one channel, whose quotas count."""
+        """The backpressure on one channel, including its quotas."""
         return self.context.quotas.pressure(self.sequencer.fold, vcid, self.pressure)
 
     def has_room(self, size_bytes: int) -> bool:
@@ -268,7 +279,10 @@ class PchannelLeader:
         return sequencer.ended is not None or not (sequencer.wait_ms > 0 or is_full)
 
     async def wait_for_room(self, size_bytes: int) -> None:
-        """Wait until clock and queue take so much more, before anything is judged."""
+        """Wait until the tick clock has caught up and the queue has room for ``size_bytes``.
+
+        Call this before validating a batch, because nothing may await after that [C5].
+        """
         sequencer, most = self.sequencer, self.settings.queue_bytes
         while not sequencer.ended:
             if sequencer.wait_ms > 0:
@@ -280,7 +294,7 @@ class PchannelLeader:
                 return
 
     def set_rate(self, rate: RateState) -> None:
-        """Producers are told when it changes."""
+        """Set the produce rate, and notify the connected streams if it has changed."""
         before, self.rate = self.rate, rate
         if rate.frame_value != before.frame_value:
             for stream in list(self._streams.values()):
@@ -290,7 +304,7 @@ class PchannelLeader:
 
     @property
     def position(self) -> Position:
-        """All below it is acknowledged."""
+        """The position below which everything is acknowledged."""
         sequencer = self.sequencer
         return Position(
             sequencer.acked, tick=sequencer.ticks.acked, low=sequencer.low, term=self.term
@@ -298,13 +312,16 @@ class PchannelLeader:
 
     @property
     def proof_age_ms(self) -> int:
-        """Time since the log was surely ours."""
+        """The time since this leader was last known to own the log."""
         return (self.sequencer.monotonic_us - self.sequencer.proven_us) // 1000
 
     async def prove(self) -> None:
-        """Return when the log was this owner's at some time after the call; one read serves all who wait.
+        """Confirm that this leader owned the log at some moment after the call began.
 
-        Raises: Refused: MOVED: it is not. UNAVAILABLE: nothing is known.
+        Concurrent callers share one read of the store.
+
+        Raises: Refused: MOVED if the leader was replaced or has ended; UNAVAILABLE if ownership
+            cannot be checked now.
         """
         begun_us = self.sequencer.monotonic_us
         try:
@@ -322,9 +339,11 @@ class PchannelLeader:
         self.sequencer.proven_us = max(self.sequencer.proven_us, begun_us)
 
     def look_now_and_then(self) -> None:
-        """For who says that there is nothing new: a replaced owner must not say so for ever. **P**
+        """Check ownership in the background if the last proof is at least 10 s old.
 
-        It ends this life when it was replaced; nobody waits for that, and while the store is away all goes on.
+        Call this when reporting that there is nothing new. Otherwise a replaced leader would answer
+        empty fetches forever. The check ends a leader that was replaced. Nobody waits for it, and
+        the leader keeps serving while the store is unreachable.
         """
         if self.proof_age_ms >= LOOK_AT_OWNER_MS and self._looking is None:
             self._looking = self.runtime.spawn(self._look(), f"is {self.name} still ours?")
@@ -337,25 +356,26 @@ class PchannelLeader:
             self._looking = None
 
     def trimmed(self, seq: int, error: OutOfRange) -> Refusal:
-        """What to tell a reader whose next seq is gone."""
+        """Record the log's new start and return the refusal for a reader whose seq was trimmed."""
         self.earliest = max(self.earliest, error.earliest or 0)
         text = f"seq {seq} of {self.name} was trimmed; the earliest is {self.earliest}"
         return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=self.earliest)
 
     def count_reading(self, by: int) -> None:
-        """So many consumers more are reading the log."""
+        """Add ``by`` to the number of consumers that are reading from the log."""
         self.reading += by
 
     def show_ephemeral(self, ephemeral: Ephemeral) -> None:
-        """Everything before it is acknowledged: show it to those who are there."""
+        """Deliver ephemeral messages to tail listeners. Earlier batches must be acknowledged."""
         slot = self.tail.append_ephemeral(ephemeral)
         if slot is not None:
             self.listeners.show(slot)
 
     def signal(self) -> int:
-        """A tick at or below which nothing can come any more, as new as can be had.
+        """Return the newest tick at or below which nothing more can be delivered [C15].
 
-        Idle at its limit, and somebody wants signals: one Limit batch makes room for some time.
+        If an idle pchannel has reached its tick limit and a listener wants signals, this writes one
+        Limit batch, which allows further ticks for a while.
         """
         sequencer = self.sequencer
         if (
@@ -370,7 +390,8 @@ class PchannelLeader:
             elif self.listeners.wants_ticks:
                 self._write_limit()
                 self._steps = self._steps.doubled()
-        self._signalled = max(self._signalled, sequencer.signal)  # what was true stays true
+        # An earlier signal stays true, so the result never goes back.
+        self._signalled = max(self._signalled, sequencer.signal)
         return self._signalled
 
     def _write_limit(self) -> None:
@@ -378,13 +399,15 @@ class PchannelLeader:
             self.sequencer.write_control(Limit(), step_us=self._steps.step_us)
             self.counts.add(Counter.STREAM_SIGNALS, persisted="yes")
         except WoodpeckerError:
-            return  # the line has ended, or has no room: the next time
+            # The sequencer has ended or has no room. The next call tries again.
+            return
 
-    # --- what the line says ---
+    # --- callbacks from the sequencer ---
 
     def _acked(self, piece: LogBatch) -> None:
         if self._is_closed:
-            return  # late, after a stop that could not wait
+            # The acknowledgement arrived after a shutdown that could not wait for it.
+            return
         self.written_bytes += piece.size_bytes
         self.counts.written(piece.meta.messages)
         self.index.add(piece.meta, piece.size_bytes)
@@ -403,7 +426,8 @@ class PchannelLeader:
         self._room.set()
 
     def _on_end(self, cause: WoodpeckerError) -> None:
-        level = logging.WARNING if self._closing is None else logging.INFO  # it leaves anyhow
+        # The end is no cause for a warning if the leader was already stopping.
+        level = logging.WARNING if self._closing is None else logging.INFO
         _log.log(level, "%s: the owner's life under term %d ends: %s", self.name, self.term, cause)
         self.ended.set()
         self._room.set()

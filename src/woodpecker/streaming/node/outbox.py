@@ -1,7 +1,4 @@
-"""The way out of one stream: frames are put without waiting and sent in order by one task.
-
-What may lie here is bounded by those who put it: credit of consumers, batches in flight of producers.
-"""
+"""The queue of outgoing frames of one stream."""
 
 from __future__ import annotations
 
@@ -14,11 +11,15 @@ from woodpecker.streaming.ports import Stream
 
 Frame = TypeVar("Frame")
 
-FRAME_BYTES = 256  # what a frame takes that has no data, about
+FRAME_BYTES = 256  # the approximate size of a frame that carries no data
 
 
 class Outbox(Generic[Frame]):
-    """Frames of one stream that are not sent yet."""
+    """Queues a stream's frames without blocking, while one task sends them in order.
+
+    The outbox has no size limit of its own. Its users bound it, through the credit of consumers and
+    the in-flight batches of producers.
+    """
 
     def __init__(self, stream: Stream[Frame, Any]) -> None:
         self._stream = stream
@@ -29,7 +30,7 @@ class Outbox(Generic[Frame]):
         self.size_bytes = 0
 
     def put(self, frame: Frame, size_bytes: int = FRAME_BYTES) -> None:
-        """Send it after all before it; dropped once the stream has ended."""
+        """Queue a frame, or drop it if the stream has ended."""
         if self._is_ending:
             return
         self._frames.append((frame, size_bytes))
@@ -38,24 +39,27 @@ class Outbox(Generic[Frame]):
 
     @property
     def backlog(self) -> int:
-        """Frames that are not sent yet."""
+        """The number of frames that are waiting to be sent."""
         return len(self._frames)
 
     def end(self, *last: Frame) -> None:
-        """Send what is here and ``last``, then nothing more. Idempotent."""
+        """Queue ``last`` and accept no more frames. Queued frames are still sent. Idempotent."""
         for frame in last:
             self.put(frame)
         self._is_ending = True
         self._wake.set()
 
     async def wait_below(self, size_bytes: int) -> None:
-        """Wait until less than this lies here: who can wait does not fill it for those who cannot."""
+        """Wait until fewer than ``size_bytes`` are queued or the stream ends.
+
+        Senders that can wait call this, to leave room for those that cannot.
+        """
         while self.size_bytes >= size_bytes and not self._is_ending:
             self._room.clear()
             await self._room.wait()
 
     async def run(self) -> None:
-        """Send until ``end``, or until the other side has gone; then whatever is put is dropped."""
+        """Send frames until ``end`` or until the peer disconnects. Later frames are dropped."""
         try:
             while self._frames or not self._is_ending:
                 if not self._frames:
@@ -66,7 +70,7 @@ class Outbox(Generic[Frame]):
                 await self._stream.send(frame)
                 self.size_bytes -= size_bytes
                 self._room.set()
-        except Refused:  # the stream is cut: its other side knows what that means
+        except Refused:  # the stream was cut, which the peer handles on its own
             self._frames.clear()
         finally:
             self._is_ending = True

@@ -1,8 +1,4 @@
-"""One pchannel on this node: one task moves what is there towards the newest wish.
-
-``core/owner.py`` decides; here its effects are carried out one after another, and the order to stop
-interrupts what is under way. ``leader.py`` is what serves in between.
-"""
+"""Drives the state machine in ``core/owner.py``, which opens and closes a pchannel on this node."""
 
 from __future__ import annotations
 
@@ -41,19 +37,19 @@ from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 
 RETRY_MS = 500.0
-PATIENCE_MS = 30_000.0  # with stores that are away, while opening
+PATIENCE_MS = 30_000.0  # how long an opening retries while a store is unreachable
 PROOF_PATIENCE_MS = 5_000.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 class Broken(Exception):
-    """An opening cannot go on; says why."""
+    """The pchannel cannot be opened. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Examine:
-    """The writer has ended: is the log still ours? -> WriterEnded"""
+    """The effect of checking who owns the log after the writer ended. It yields ``WriterEnded``."""
 
 
 _Effect = machine.Effect | _Examine
@@ -67,11 +63,15 @@ _RESTING = (State.IDLE, State.CLOSED, State.FAILED)
 
 
 class PchannelOwner:
-    """See the module.
+    """Opens and closes one pchannel on this node to match the newest Assign or Release request.
+
+    The state machine in ``core/owner.py`` decides what to do. One task carries out its effects in
+    order, and a Stop effect cancels the effect in progress. While the pchannel is open, a
+    ``PchannelLeader`` serves it.
 
     Args:
-        log_name: of the log that holds it.
-        on_change: what ``status`` tells has changed.
+        log_name: the name of the log that stores the pchannel.
+        on_change: called when ``status`` may have changed.
     """
 
     def __init__(
@@ -85,15 +85,15 @@ class PchannelOwner:
         self.name = name
         self.log_name = log_name
         self.machine = machine.OwnerState()
-        self.leader: PchannelLeader | None = None  # while it serves, or is closing
+        self.leader: PchannelLeader | None = None  # set while it is starting, serving or closing
         self._context = context
         self._client = client
         self._on_change = on_change
         self._progress = Progress()
         self._opening_ms = 0.0
-        self._level = LEVEL  # of features in force
-        self._has_record = True  # as far as anybody knows
-        self._checkpoint: Fold | None = None  # loaded before the fence
+        self._level = LEVEL  # the feature level in force
+        self._has_record = True  # assumed until the pchannel's record has been read
+        self._checkpoint: Fold | None = None  # loaded before the previous leader is fenced
         self._log: Log | None = None
         self._writer: LogWriter | None = None
         self._upkeep: Upkeep | None = None
@@ -103,35 +103,35 @@ class PchannelOwner:
         self._work: asyncio.Task[Event | None] | None = None
         self._task = context.runtime.spawn(self._run(), f"owner of {name}")
 
-    # --- wishes ---
+    # --- requests from the coordinator ---
 
     def assign(self, term: int) -> None:
-        """Serve it at this term; an older or equal wish changes nothing."""
+        """Ask to serve the pchannel in ``term``. An older or equal term is ignored."""
         self._tell(machine.AssignAsked(term=term))
 
     def release(self, term: int) -> None:
-        """Serve it no longer at or below this term."""
+        """Ask to stop serving the pchannel in ``term`` or any earlier term."""
         self._tell(machine.ReleaseAsked(term=term))
 
     async def rested(self) -> None:
-        """Wait until nothing is under way and nothing is served."""
+        """Wait until the pchannel is neither opening, serving nor closing."""
         while self.machine.state not in _RESTING:
             self._rested.clear()
             await self._rested.wait()
 
     @property
     def serving(self) -> PchannelLeader | None:
-        """The life that serves now."""
+        """The leader that is serving now, if there is one."""
         return self.leader if self.machine.state is State.SERVING else None
 
     @property
     def is_unknown(self) -> bool:
-        """No record knows the pchannel, and nothing is under way: nobody waits for word of it."""
+        """Whether the pchannel has no record and is at rest, so this owner can be discarded."""
         return not self._has_record and self.machine.state in _RESTING
 
     @property
     def status(self) -> PchannelStatus:
-        """For coordinators."""
+        """The status that is reported to coordinators."""
         now, leader = self.machine, self.leader
         return PchannelStatus(
             pchannel=self.name,
@@ -153,11 +153,14 @@ class PchannelOwner:
         )
 
     async def close(self) -> None:
-        """End at once, in whatever state; what was acknowledged is safe. Release before, to end in good order."""
+        """Stop at once, in any state. Acknowledged data is safe.
+
+        For a graceful shutdown, call ``release`` first.
+        """
         await cancel_and_wait(self._task, self._work)
         await self._stop_leader(graceful=False)
 
-    # --- the machine ---
+    # --- the state machine ---
 
     def _tell(self, event: Event) -> None:
         self.machine, effect = machine.step(self.machine, event)
@@ -215,7 +218,7 @@ class PchannelOwner:
         return None
 
     async def _patiently(self, work: Callable[[], Awaitable[Event]]) -> Event:
-        """Do it; a store that is away is asked again for some time. Raises: Broken."""
+        """Run ``work``, retrying for up to 30 s while a store is unreachable. Raises: Broken."""
         runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PATIENCE_MS
         while True:
@@ -231,7 +234,10 @@ class PchannelOwner:
     # --- opening ---
 
     async def _read_record(self, term: int) -> Event:
-        """Is it ours? Is this node fit? And the checkpoint, before anybody is fenced."""
+        """Check the assignment, the feature level and the clock, and load the checkpoint.
+
+        All of this happens before the previous leader is fenced.
+        """
         context = self._context
         seen, self._level = await asyncio.gather(
             context.records.load(PCHANNELS.key(self.name)), find_level(context.records)
@@ -256,7 +262,7 @@ class PchannelOwner:
         return machine.RecordRead(is_mine=True, term=term)
 
     def _check_clock(self) -> None:
-        """Whether a term may begin by this node's clock. Raises: Broken."""
+        """Raise Broken if this node's clock has just jumped, because no term may start from it."""
         if jumped_us := self._context.clock.jumped_us:
             raise Broken(
                 f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: "
@@ -273,7 +279,7 @@ class PchannelOwner:
         return machine.WriterOpened()
 
     async def _replay(self, term: int) -> Event:
-        """Fold to E, write the term record."""
+        """Fold the log up to its end, create the leader and write the term record."""
         assert self._log is not None
         assert self._writer is not None
         fold = self._checkpoint or Fold()
@@ -282,7 +288,8 @@ class PchannelOwner:
         try:
             earliest = await self._log.earliest()
             if fold.next_seq < earliest:
-                # the owner before went on until it was fenced, and trimmed
+                # The previous leader kept running until it was fenced, and it trimmed the log past
+                # the checkpoint that was loaded.
                 fold = await load_checkpoint(
                     self._context.records, self._log, self._context.runtime
                 )
@@ -290,7 +297,8 @@ class PchannelOwner:
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
         except WoodpeckerError as error:
             raise Broken(str(error)) from error
-        self._check_clock()  # again, because folding takes time
+        # Check again, because folding takes time.
+        self._check_clock()
         ahead_us = fold.last_tick - self._context.runtime.now_us()
         if ahead_us > MOST_JUMP_US:
             _log.error(
@@ -324,12 +332,16 @@ class PchannelOwner:
         self._on_change()
 
     def _lost(self) -> None:
-        """The life has ended by itself."""
+        """Schedule an ownership check after the leader has ended without being asked to."""
         self._effects.append(_Examine())
         self._wake.set()
 
     async def _examine(self) -> Event:
-        """Whether the manifest still shows our claim; when that cannot be known, the claim will tell."""
+        """Check whether the manifest still shows this node's claim.
+
+        If the store does not answer in time, assume that it does. The claim is checked again when
+        the log is reopened [C24].
+        """
         runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PROOF_PATIENCE_MS
         is_mine = True
@@ -346,10 +358,10 @@ class PchannelOwner:
             await runtime.sleep_ms(RETRY_MS)
         return machine.WriterEnded(is_mine=is_mine, monotonic_ms=int(runtime.monotonic_ms()))
 
-    # --- ending ---
+    # --- stopping ---
 
     async def _stop_leader(self, *, graceful: bool) -> None:
-        """Nothing of the old life is left afterwards. Never raises for the stores' sake."""
+        """Stop the leader and drop all of its state [C29]. Errors from the stores are ignored."""
         leader, writer, upkeep = self.leader, self._writer, self._upkeep
         if leader is not None:
             leader.stop_admitting("this owner leaves")
@@ -367,14 +379,17 @@ class PchannelOwner:
         self._progress = Progress()
 
     async def _leave(self, leader: PchannelLeader, upkeep: Upkeep) -> None:
-        """The close record after all that is in flight; then checkpoint and end of the writer, side by side."""
+        """Write the close record, then save a checkpoint and close the writer concurrently."""
         await leader.record_close()
         await asyncio.gather(
             upkeep.write_checkpoint(), leader.writer.close(), return_exceptions=True
         )
 
     async def _within_patience(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Who waits for us waits no longer; the fence does the rest."""
+        """Run a shutdown step for at most ``release_timeout_ms`` and ignore its failure.
+
+        The coordinator waits no longer than that, and the next leader's fence stops this writer.
+        """
         with contextlib.suppress(WoodpeckerError, Refused, TimeoutError):
             async with asyncio.timeout(self._context.settings.release_timeout_ms / 1000):
                 await work

@@ -1,4 +1,4 @@
-"""Quotas at one node: what its channels write and keep and how many consume them, and what it hears of other nodes."""
+"""Quota accounting and enforcement on one node. ``core/quotas.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -28,22 +28,27 @@ from woodpecker.streaming.core.quotas import (
 from woodpecker.streaming.core.refusals import Refusal
 
 TELL_MS = 1_000.0
-STALE_MS = 15_000.0  # without a coordinator for so long, each node counts alone
+STALE_MS = 15_000.0  # after this long without a coordinator, a node counts only its own usage
 CHANNELS_A_TURN = 1_000
 
 
 class Quotas:
-    """See the module. One event loop; cheap where there are none."""
+    """Tracks the write rate, stored bytes and consumers of a node's channels against their quotas.
+
+    Nodes exchange their usage through the coordinator. The checks are cheap when no quota is set.
+    Use it from one event loop.
+    """
 
     def __init__(self, authorizer: Authorizer, runtime: Runtime) -> None:
         self._authorizer = authorizer
         self._runtime = runtime
-        self._buckets: dict[str, Bucket] = {}  # by the names of the quota, as all that follow
-        self._wrote: Counter[str] = Counter()  # since it was told last
-        self._waiting: set[str] = set()  # whose writers were put off since then
-        self._kept: dict[str, Counter[str]] = {}  # by pchannel
-        self._full_ms: dict[str, float] = {}  # since when
-        self._consumers: Counter[str] = Counter()  # by channel
+        # Unless noted otherwise, the keys below are the channel names that a quota applies to.
+        self._buckets: dict[str, Bucket] = {}
+        self._wrote: Counter[str] = Counter()  # bytes written since the last report
+        self._waiting: set[str] = set()  # quotas that delayed a writer since the last report
+        self._kept: dict[str, Counter[str]] = {}  # stored bytes by pchannel, then by quota
+        self._full_ms: dict[str, float] = {}  # when each storage quota became full
+        self._consumers: Counter[str] = Counter()  # by channel name
         self._others: dict[str, Use] = {}
         self._heard_ms = self._told_ms = runtime.monotonic_ms()
         self._use: list[Use] = []
@@ -51,7 +56,7 @@ class Quotas:
     # --- producers ---
 
     def pressure(self, fold: Fold, vcid: int, found: Pressure, *, rate: bool = True) -> Pressure:
-        """``found`` with what quotas say against a batch.
+        """Return ``found``, with a refusal added if a quota of the channel forbids a batch now.
 
         Args:
             rate: False for a batch that has already waited for ``throttle_ms``.
@@ -69,7 +74,7 @@ class Quotas:
         return found
 
     def throttle_ms(self, fold: Fold, vcid: int) -> int:
-        """How long a producer that cannot be refused for the moment must wait before it writes."""
+        """Return how long to delay a producer that cannot be told to retry later."""
         rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or channel is None:
             return 0
@@ -78,7 +83,7 @@ class Quotas:
             if refusal := self._rate_problem(names, quota, now_ms):
                 wait_ms = max(wait_ms, refusal.after_ms + YIELD_MS)
             if self._kept_problem(names, quota, now_ms):
-                # After this wait the batch is either taken or refused for good.
+                # After this wait the batch is either accepted or rejected permanently.
                 wait_ms = max(wait_ms, int(self._full_ms[names] + SETTLED_MS - now_ms) + 2)
         return wait_ms
 
@@ -100,7 +105,7 @@ class Quotas:
         return kept_problem(names, quota, kept_bytes, full_for_ms)
 
     def wrote(self, pchannel: str, fold: Fold, vcid: int, size_bytes: int) -> None:
-        """A batch was taken."""
+        """Charge an accepted batch to the quotas of its channel."""
         rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return
@@ -116,13 +121,13 @@ class Quotas:
         for names in [names for names in self._buckets if names not in rules.quotas]:
             del self._buckets[names]
 
-    # --- what is kept ---
+    # --- stored bytes ---
 
     def _kept_here(self, names: str) -> int:
         return sum(kept[names] for kept in self._kept.values())
 
     async def weigh(self, pchannel: str, fold: Fold, earliest: int, clock_us: int) -> None:
-        """Count what the channels of a pchannel keep now; call it each second."""
+        """Recount the bytes that the channels of a pchannel retain. Call this every second."""
         rules = self._authorizer.rules
         found: Counter[str] = Counter()
         if rules is not None and any(quota.bytes_kept for quota in rules.quotas.values()):
@@ -140,36 +145,36 @@ class Quotas:
         self._kept[pchannel] = found
 
     def forget(self, pchannel: str) -> None:
-        """It is served here no longer."""
+        """Stop counting the stored bytes of a pchannel that this node no longer serves."""
         self._kept.pop(pchannel, None)
 
     # --- consumers ---
 
     def consumer_problem(self, fold: Fold, vcid: int) -> Refusal | None:
-        """Why no more may consume that channel; None: one may."""
+        """Return the refusal if a quota allows the channel no further consumer, or else None."""
         rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return None
         return consumers_problem(rules, channel.name, self._consumers, self._others)
 
     def joined(self, fold: Fold, vcid: int) -> str:
-        """One consumes that channel from now on. Returns: what to give to ``left``."""
+        """Count a new consumer of a channel and return the name to pass to ``left``."""
         channel = fold.vchannels.get(vcid)
         name = "" if channel is None else channel.name
         self._consumers[name] += 1
         return name
 
     def left(self, name: str) -> None:
-        """One does so no longer."""
+        """Stop counting a consumer that ``joined`` counted."""
         self._consumers[name] -= 1
         if not self._consumers[name]:
             del self._consumers[name]
 
-    # --- what nodes tell one another, through the coordinator ---
+    # --- usage that nodes exchange through the coordinator ---
 
     @property
     def use(self) -> Sequence[Use]:
-        """What this node makes of each quota; counted anew once a second."""
+        """This node's usage of each quota, recomputed at most once a second."""
         now_ms = self._runtime.monotonic_ms()
         if now_ms - self._heard_ms > STALE_MS:
             self._others.clear()
@@ -177,7 +182,8 @@ class Quotas:
             return self._use
         rules, seconds = self._authorizer.rules or Rules(), (now_ms - self._told_ms) / 1000
         for names, quota in rules.quotas.items():
-            self._kept_problem(names, quota, now_ms)  # notes since when
+            # Called for its side effect: it records when the quota became full.
+            self._kept_problem(names, quota, now_ms)
         found = [self._use_of(rules, names, seconds) for names in rules.quotas]
         self._use = [use for use in found if use != Use(names=use.names)]
         self._told_ms = now_ms
@@ -197,6 +203,6 @@ class Quotas:
         )
 
     def hear(self, others: Sequence[Use]) -> None:
-        """What the other nodes make of them together."""
+        """Record the combined usage of all other nodes."""
         self._others = {use.names: use for use in others}
         self._heard_ms = self._runtime.monotonic_ms()

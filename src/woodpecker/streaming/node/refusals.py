@@ -1,4 +1,4 @@
-"""Errors of the log as refusals: what a caller of the service does next."""
+"""Translates errors of the log into refusals, which tell a client what to do next."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _CLASSES: tuple[tuple[type[WoodpeckerError], ErrorCode], ...] = (
 
 
 def refusal_from(error: WoodpeckerError) -> Refusal:
-    """The refusal that says the same."""
+    """Return the refusal that corresponds to an error, or UNKNOWN if none does."""
     kind = next((kind for type_, kind in _CLASSES if isinstance(error, type_)), ErrorCode.UNKNOWN)
     earliest = error.earliest if isinstance(error, OutOfRange) else None
     return Refusal(kind=kind, message=str(error), earliest=-1 if earliest is None else earliest)

@@ -1,4 +1,4 @@
-"""The AssignmentService of a node: it passes everything on to the coordinator of the day."""
+"""A node's AssignmentService, which forwards everything to the current coordinator."""
 
 from __future__ import annotations
 
@@ -17,21 +17,25 @@ from woodpecker.streaming.requests import Request
 Reply = TypeVar("Reply")
 Frame = TypeVar("Frame")
 
-HOPS = 4  # coordinators that may send us on before we give up
-CALL_TIMEOUT_MS = 60_000  # broadcasts and creations take their time; the caller has its own bound
+HOPS = 4  # the most attempts to reach the coordinator for one request
+# Broadcasts and channel creation can be slow, and the caller has its own timeout.
+CALL_TIMEOUT_MS = 60_000
 
 
 class Relay:
-    """``AssignmentServer`` of a node."""
+    """An ``AssignmentServer`` that forwards requests and streams to the current coordinator."""
 
     def __init__(self, records: StreamRecords, dialer: Dialer, runtime: Runtime) -> None:
         self._records = records
         self._dialer = dialer
         self._runtime = runtime
-        self._address = ""  # the coordinator, as last heard
+        self._address = ""  # the last known address of the coordinator
 
     async def assign(self, request: Request[Reply]) -> Reply:
-        """Pass a request on. Raises: Refused: by the coordinator; UNAVAILABLE: there is none now."""
+        """Forward a request to the coordinator and return its response.
+
+        Raises: Refused: the coordinator's own refusal, or UNAVAILABLE if none can be reached.
+        """
         refused: Refused | None = None
         for _ in range(HOPS):
             endpoint = await self._coordinator()
@@ -41,7 +45,9 @@ class Relay:
                 if error.refusal.kind not in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE):
                     raise
                 refused = error
-                self._address = ""  # it is not, or not there: what does the record say now?
+                # That coordinator was replaced or is unreachable. Unless it names its successor,
+                # read the coordinator record again.
+                self._address = ""
                 if error.refusal.kind is ErrorCode.NOT_LEADER:
                     self._address = error.refusal.address
         assert refused is not None
@@ -49,7 +55,10 @@ class Relay:
         raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
 
     async def discover(self, stream: Stream[frames.DiscoverDown, frames.DiscoverUp]) -> None:
-        """Pass a stream on, both ways, until either side ends. Raises: as ``assign``."""
+        """Relay a Discover stream in both directions until either side ends it.
+
+        Raises: the same errors as ``assign``.
+        """
         coordinator = (await self._coordinator()).discover()
         tasks = [
             self._runtime.spawn(_pass_on(stream, coordinator, cuts=True), "relay up"),
@@ -86,10 +95,11 @@ class Relay:
 async def _pass_on(
     source: Stream[Any, Frame], target: Stream[Frame, Any], *, cuts: bool = False
 ) -> None:
-    """Frames from one stream to the other, until the first ends.
+    """Copy frames from ``source`` to ``target`` until ``source`` ends.
 
     Args:
-        cuts: when either is cut the target is, so that nobody waits for what it may never say.
+        cuts: cut ``target`` if either stream is cut, so that nobody waits for a response that will
+            never come.
     """
     try:
         while (frame := await source.receive()) is not None:

@@ -1,10 +1,4 @@
-"""The line of one owner's life: everything it sequences, and every answer, in the order of the log.
-
-A batch gets seq and tick, goes into the fold and into the writer's queue in one step. It is folded *before* the writer gets
-it: what cannot be folded must never be in the log. Answers wait in
-the line behind all that they rest on: what is written is answered when it is acknowledged, what is not
-written (a refusal, a repeat, an ephemeral) when all before it is. The first failure ends the line [C29].
-"""
+"""Orders a pchannel leader's batches and responses by their position in the log."""
 
 from __future__ import annotations
 
@@ -29,32 +23,41 @@ from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
 
 Answer = Callable[[Refusal | None], None]
-"""Called once: with None when it is so, or with what became of it instead."""
+"""A callback that is called once, with None on success and otherwise with the refusal."""
 
-COLUMN_MAX_BYTES = 64 << 10  # what the log takes beside a batch
-NOTHING = Messages(payloads=[b""])  # the entry of a batch without messages
+COLUMN_MAX_BYTES = 64 << 10  # the most metadata that the log stores with a batch
+NOTHING = Messages(payloads=[b""])  # the single entry of a batch without messages
 
 
 class _Waiting(Struct, kw_only=True, eq=False):
-    """A batch that is not acknowledged yet, or (``future`` None) an answer behind such batches."""
+    """An unacknowledged batch, or a response queued behind one (then ``future`` is None)."""
 
     answer: Answer | None
     future: asyncio.Future[Any] | None = None
     piece: LogBatch | None = None
     sent_us: int = 0
-    tick: int = 0  # of the first thing it shows
+    tick: int = 0  # the tick of the first thing that it makes visible
     is_repeat: bool = False
 
 
 class Sequencer:
-    """See the module. One event loop; nothing here awaits.
+    """Assigns seq and tick to each batch and queues it for the log.
+
+    A batch is applied to the fold and handed to the writer in one step. The fold comes first, so
+    that a batch which the fold rejects never reaches the log.
+
+    Responses leave in log order [C6]. A written batch is answered when it is acknowledged. Anything
+    that is not written (a refusal, a duplicate, an ephemeral message) is answered when all earlier
+    batches are. The first failure ends the sequencer for good [C29].
+
+    Use it from one event loop. No method awaits.
 
     Args:
-        fold: up to the writer's next seq. It is the line's from here on.
-        ticks: as the term begins.
-        on_acked: a batch is durable; called in order, before its own answer.
-        on_settled: some were, and nothing more can be answered in this turn of the loop.
-        on_end: the first failure.
+        fold: the tables, folded up to the writer's next seq. The sequencer takes ownership of them.
+        ticks: the tick state at the start of the term.
+        on_acked: called for each durable batch, in log order and before the batch is answered.
+        on_settled: called after all responses that are currently due have been given.
+        on_end: called with the first failure.
     """
 
     def __init__(
@@ -71,12 +74,13 @@ class Sequencer:
     ) -> None:
         self.fold = fold
         self.ticks = ticks
-        self.acked = fold.next_seq  # all below is acknowledged
+        self.acked = fold.next_seq  # every seq below this is acknowledged
         self.queued_bytes = 0
         self._runtime = runtime
-        self.proven_us = self.monotonic_us  # the log was surely ours then
+        self.proven_us = self.monotonic_us  # when this leader was last known to own the log
         self.ended: WoodpeckerError | None = None
-        self.refused = ""  # why the newest batch was refused by a log without room; "": it was not
+        # Why the log had no room for the newest batch; empty if it accepted the batch.
+        self.refused = ""
         self._writer = writer
         self._clock = OwnerClock(
             ticking=TickClock(at_us=ticks.last + 1, monotonic_us=self.proven_us)
@@ -85,9 +89,10 @@ class Sequencer:
         self._on_acked = on_acked
         self._on_settled = on_settled
         self._on_end = on_end
-        self._lost: BatchMeta | None = None  # first batch that the fold holds, and the log perhaps
+        # The first batch that is in the fold but may be missing from the log.
+        self._lost: BatchMeta | None = None
         self._waiting: deque[_Waiting] = deque()
-        self._batches: deque[_Waiting] = deque()  # those of them that are written
+        self._batches: deque[_Waiting] = deque()  # the entries of _waiting that are batches
 
     # --- time ---
 
@@ -107,28 +112,31 @@ class Sequencer:
         return self._clock.for_ages(self.monotonic_us, self._runtime.now_us())
 
     def adjust_clock(self, agreed_us: int | None) -> None:
-        """Lead the clock towards the wall; call it now and then. See ``OwnerClock.adjusted``."""
+        """Move the tick clock towards the wall clock. Call this periodically.
+
+        ``OwnerClock.adjusted`` has the rules.
+        """
         wall_us = self._runtime.now_us()
         self._clock = self._clock.adjusted(self.monotonic_us, wall_us=wall_us, agreed_us=agreed_us)
 
     @property
     def next_tick(self) -> int:
-        """Of the first entry of a batch sequenced now."""
+        """The tick that the first entry of a batch would get if it were sequenced now."""
         return self.ticks.first(self.clock_us)
 
     @property
     def wait_ms(self) -> float:
-        """How long to wait with what is to be sequenced: ticks must not run away from the clock."""
+        """How long to wait before sequencing more, so that ticks do not outrun the clock."""
         return self.ticks.wait_us(self.clock_us) / 1000
 
     @property
     def oldest_unacked_us(self) -> int | None:
-        """Age of the oldest batch that is not acknowledged; None: there is none."""
+        """The age of the oldest unacknowledged batch, or None if there is none."""
         return self.monotonic_us - self._batches[0].sent_us if self._batches else None
 
     @property
     def low(self) -> int:
-        """Where reading must begin to see whole all that is delivered at ``acked`` or later."""
+        """The seq to read from to see every transaction delivered from ``acked`` on in full."""
         first = self._batches[0].piece if self._batches else None
         open_ended = [self._lost, None if first is None else first.meta]
         return min(
@@ -136,7 +144,7 @@ class Sequencer:
         )
 
     def acked_offset(self, vcid: int) -> int:
-        """Offset after all that is acknowledged in a channel; 0: nobody counts it."""
+        """Return the offset after a channel's last acknowledged message, or 0 if none is kept."""
         for waiting in self._batches:
             assert waiting.piece is not None
             column = waiting.piece.meta.column
@@ -147,7 +155,10 @@ class Sequencer:
 
     @property
     def signal(self) -> int:
-        """The tick at or below which nothing can come any more; after the end not even what was given away."""
+        """The tick at or below which nothing more can be delivered [C15].
+
+        Once the sequencer has ended, only acknowledged ticks count, not those merely handed out.
+        """
         if self.ended is not None:
             return self.ticks.acked
         return self.ticks.signal(self._waiting[0].tick if self._waiting else None)
@@ -158,7 +169,10 @@ class Sequencer:
         self, admit: Admit, messages: Messages, size_bytes: int, answer: Answer,
         headers: Sequence[Properties] | None = None,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence an admitted batch. Raises: WoodpeckerError: nothing has happened, or the line has ended."""
+        """Sequence an admitted batch.
+
+        Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended.
+        """
         clock_us = self.clock_us
         tick = self.ticks.first(clock_us)
         limit = self._limit(tick + admit.count - 1, clock_us)
@@ -169,11 +183,12 @@ class Sequencer:
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
         term: int = 0, step_us: int = 0,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence a control batch of one entry. Raises: as ``write``."""
+        """Sequence a control batch of one entry. Raises: the same errors as ``write``."""
         clock_us = self.clock_us
         tick = self.ticks.first(clock_us)
         if isinstance(body, Close):
-            limit = tick + 1  # exact: nothing un-persisted is ticked any more
+            # The limit can be exact, because no unpersisted tick is handed out after Close.
+            limit = tick + 1
         else:
             limit = self._limit(tick, clock_us, step_us)
         meta = meta_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
@@ -184,11 +199,12 @@ class Sequencer:
     def after_all(
         self, answer: Answer, *, tick: int | None = None, is_repeat: bool = False
     ) -> None:
-        """Answer when all sequenced so far is acknowledged: at once, or in the line.
+        """Call ``answer`` once everything sequenced so far is acknowledged, which may be now.
 
         Args:
-            tick: an un-persisted one that the answer shows.
-            is_repeat: it tells of a batch in the line: if the line ends before, that is UNKNOWN, not MOVED.
+            tick: an unpersisted tick that the response reveals.
+            is_repeat: the response is for a duplicate of a batch that may still be in flight. If
+                the sequencer ends first, the result is UNKNOWN instead of MOVED.
         """
         if not self._waiting and self.ended is None:
             answer(None)
@@ -199,9 +215,9 @@ class Sequencer:
             self._settle()
 
     def unpersisted_tick(self) -> int | None:
-        """Give away a tick for something that is not written; None: the owner is closing.
+        """Hand out a tick for something that is not written, or None if the leader is closing.
 
-        Raises: as ``write``.
+        Raises: the same errors as ``write``.
         """
         tick = self.ticks.unpersisted(self.clock_us)
         if tick is None and not self.ticks.is_closed:
@@ -212,12 +228,12 @@ class Sequencer:
         return tick
 
     def end(self, cause: WoodpeckerError) -> None:
-        """Nothing is sequenced any more. What is in flight is still answered by its own outcome."""
+        """Stop sequencing. Each batch in flight is still answered with its own outcome."""
         if self.ended is None:
             self.ended = cause
             self._on_end(cause)
 
-    # --- inside ---
+    # --- internals ---
 
     def _limit(self, last_tick: int, clock_us: int, step_us: int = 0) -> int:
         return next_limit(
@@ -237,7 +253,8 @@ class Sequencer:
     ) -> BatchMeta:
         if self.ended is not None:
             raise self.ended
-        if self._writer.next_seq != meta.seq:  # the writer gave up what the fold already holds
+        # If the seqs differ, the writer has dropped batches that the fold already contains.
+        if self._writer.next_seq != meta.seq:
             self.end(NotWritten("batches before this one were refused by the writer"))
             raise NotWritten("this owner's life has ended; a new one begins")
         column = encode_column(meta.column)
@@ -250,7 +267,7 @@ class Sequencer:
             raise
         self.refused = ""
         size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
-        # Before it can be in the log: what cannot be folded must not get there.
+        # Apply first: a batch that the fold rejects must never reach the log.
         self.fold.apply(meta)
         try:
             future = self._writer.submit_many(
@@ -261,7 +278,8 @@ class Sequencer:
             )
         except WoodpeckerError as error:
             self._lost = meta
-            self.end(error)  # the fold holds it
+            # The fold already contains the batch, so the sequencer cannot continue.
+            self.end(error)
             raise
         waiting = _Waiting(
             answer=answer,
@@ -281,12 +299,13 @@ class Sequencer:
     def _answered(self, _: asyncio.Future[Any]) -> None:
         try:
             self._settle()
-        except Exception as error:  # a bug: nothing more is told, streams are cut
+        except Exception as error:
+            # This is a bug. End the sequencer, so that streams with open requests are cut.
             self.end(OutcomeUnknown(f"internal error: {error!r}"))
             raise
 
     def _settle(self) -> None:
-        """Give all answers that are due, in order."""
+        """Give all responses that are due, in order."""
         while self._waiting and self._is_due(self._waiting[0]):
             waiting = self._waiting.popleft()
             refusal = self._outcome(waiting)
@@ -331,7 +350,7 @@ def _error_of(future: asyncio.Future[Any]) -> WoodpeckerError | None:
 
 
 def refusal_of(error: WoodpeckerError) -> Refusal:
-    """What to tell about a batch whose write failed so."""
+    """Return MOVED for a failed write that is certainly not in the log, and otherwise UNKNOWN."""
     is_unwritten = isinstance(error, NotWritten) or (
         isinstance(error, Fenced) and error.outcome == "not_written"
     )
@@ -339,12 +358,12 @@ def refusal_of(error: WoodpeckerError) -> Refusal:
 
 
 def moved(why: str, *, term: int = 0, address: str = "") -> Refusal:
-    """Not here (any more): ask for a newer map, send the same again."""
+    """Build the refusal that makes a client refresh its assignment map and resend the request."""
     return Refusal(kind=ErrorCode.MOVED, message=why, term=term, address=address)
 
 
 def unknown(error: WoodpeckerError) -> Refusal:
-    """It may be in the log: the session answers a repeat."""
+    """Build the refusal for a batch that may be in the log. Resending it is safe [C4]."""
     return Refusal(
         kind=ErrorCode.UNKNOWN,
         message=f"it is not known whether it was written: {error}; send it again",

@@ -1,4 +1,4 @@
-"""A streaming node: owners of pchannels, found by name and term, behind the services of ``ports.py``."""
+"""The streaming node's implementation of the services in ``streaming/ports.py``."""
 
 from __future__ import annotations
 
@@ -68,17 +68,19 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
 
 
 class StreamingNode:
-    """``HandlerServer`` and ``ManagerServer``; ``relay`` is an ``AssignmentServer``. One event loop.
+    """Holds the owners of a node's pchannels and routes requests to them by name and term.
 
-    Serve it at ``address`` before ``register``.
+    It implements ``HandlerServer`` and ``ManagerServer``, and its ``relay`` is an
+    ``AssignmentServer``. Serve it at ``address`` before calling ``register``. Use it from one event
+    loop.
 
     Args:
-        client: of the store that holds the logs; open, and closed by the caller.
-        store: where the records of the service lie.
-        node: its id, for ever; one process at a time goes by it.
-        host, claim: of a member of a cluster, as for ``NodeSession.register``.
-        dialer: reaches coordinators; None: nothing is relayed.
-        guard: judges callers; None: there are only members.
+        client: an open client of the store that holds the logs. The caller closes it.
+        store: the store that holds the service's metadata records.
+        node: the node's permanent id. Only one process may use it at a time.
+        host, claim: identify a cluster member, as for ``NodeSession.register``.
+        dialer: connects to coordinators. With None, no requests are relayed.
+        authorizer: checks the permissions of principals. With None, only cluster members are known.
     """
 
     def __init__(
@@ -104,7 +106,7 @@ class StreamingNode:
         self._host = host
         self._claim = claim
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
-        self.lost = asyncio.Event()  # another process goes by this node's id
+        self.lost = asyncio.Event()  # set when another process has taken this node's id
         self._client = client
         self._session = NodeSession(
             records,
@@ -137,30 +139,30 @@ class StreamingNode:
         self._statuses = Statuses(self._context, self._owners)
         self._is_stopping = False
 
-    # --- life of the process ---
+    # --- process lifecycle ---
 
     @property
     def incarnation(self) -> str:
-        """Of this process."""
+        """The id that distinguishes this process from other runs of the same node."""
         return self._session.incarnation
 
     @property
     def is_known(self) -> bool:
-        """A coordinator has asked what it does: it may be given pchannels."""
+        """Whether a coordinator has asked for this node's status and so may assign it pchannels."""
         return self._statuses.is_known
 
     @property
     def owners(self) -> dict[str, PchannelOwner]:
-        """By pchannel; for tests and tools."""
+        """The owners by pchannel name, for tests and tools."""
         return self._owners
 
     @property
     def runtime(self) -> Runtime:
-        """Its clock, and where its tasks run."""
+        """The runtime that provides the node's clock and runs its tasks."""
         return self._context.runtime
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
-        """Call it when an owner here begins to serve, or ends. Returns: how to stop that."""
+        """Call ``on_change`` when an owner changes state. Returns: a function that unsubscribes."""
         number = next(self._watched)
         self._watchers[number] = on_change
         return lambda: self._watchers.pop(number, None) and None
@@ -171,7 +173,7 @@ class StreamingNode:
             watcher()
 
     async def register(self) -> NodeRecord:
-        """Tell coordinators that this node is there. Raises: as ``NodeSession.register``."""
+        """Announce this node to coordinators. Raises: the errors of ``NodeSession.register``."""
         return await self._session.register(
             address=self.address,
             zone=self.zone,
@@ -183,7 +185,7 @@ class StreamingNode:
         )
 
     async def stop(self) -> None:
-        """Give everything up in good order, then say goodbye. Nothing is served afterwards."""
+        """Release all pchannels gracefully, then end the node's session for good."""
         self._is_stopping = True
         for owner in list(self._owners.values()):
             owner.release(max(owner.machine.wanted, owner.machine.term))
@@ -193,7 +195,7 @@ class StreamingNode:
         await self._session.stop()
 
     async def abandon(self) -> None:
-        """End at once, as a crash would: nothing is said to anybody."""
+        """Stop at once without releasing anything or notifying the coordinator, as in a crash."""
         self._is_stopping = True
         await self._session.abandon()
         await self._close_owners()
@@ -233,7 +235,7 @@ class StreamingNode:
         await Consumption(self._leader_for(hello), stream).run()
 
     async def handle(self, request: Request[Reply]) -> Reply:
-        """Unary requests of the HandlerService."""
+        """Answer a unary request of the HandlerService."""
         return await self._answer(request)
 
     # --- ManagerService ---
@@ -243,10 +245,10 @@ class StreamingNode:
         await self._statuses.serve(stream)
 
     async def manage(self, request: Request[Reply]) -> Reply:
-        """Assign, Release, AppendControl."""
+        """Answer an Assign, Release or AppendControl request."""
         return await self._answer(request)
 
-    # --- inside ---
+    # --- internals ---
 
     async def _answer(self, request: Request[Reply]) -> Reply:
         try:
@@ -289,7 +291,7 @@ class StreamingNode:
         return written
 
     def _assign(self, request: requests.Assign) -> frames.PchannelStatus:
-        """Record the wish; the present state at once."""
+        """Record the assignment and return the current status without waiting for the opening."""
         self._check_incarnation(request.incarnation)
         owner = self._owners.get(request.pchannel)
         if owner is None:
@@ -302,7 +304,7 @@ class StreamingNode:
         return owner.status
 
     def _forget_unknown(self) -> None:
-        """What was asked for by mistake leaves nothing behind."""
+        """Discard the owners of pchannels that do not exist, so mistaken requests leak nothing."""
         for name, owner in list(self._owners.items()):
             if owner.is_unknown:
                 del self._owners[name]
@@ -328,7 +330,10 @@ class StreamingNode:
         return self.leader_of(hello.pchannel, hello.term)
 
     def leader_of(self, pchannel: str, term: int | None = None) -> PchannelLeader:
-        """The life that serves it. Raises: Refused: MOVED."""
+        """Return the pchannel's leader, which must be in ``term`` if one is given.
+
+        Raises: Refused (MOVED).
+        """
         owner = self._owners.get(pchannel)
         leader = None if owner is None else owner.serving
         if owner is None or leader is None or leader.refusal is not None:

@@ -1,4 +1,4 @@
-"""What consumers and producers see of the owner's life that serves them."""
+"""The interface through which consumers use the leader of their pchannel."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from woodpecker.streaming.settings import StreamSettings
 
 
 class Serving(Protocol):
-    """See ``Life``."""
+    """The part of ``PchannelLeader`` that consumers depend on."""
 
-    name: str  # of the pchannel
+    name: str  # the name of the pchannel
     term: int
     log: Log
     sequencer: Sequencer
@@ -28,17 +28,17 @@ class Serving(Protocol):
     runtime: Runtime
     settings: StreamSettings
     counts: Counts
-    earliest: int  # nothing below it can be read, as far as is known
+    earliest: int  # the first readable seq, as far as the leader knows
 
     @property
     def position(self) -> Position:
-        """All below it is acknowledged."""
+        """The position below which everything is acknowledged."""
 
     async def prove(self) -> None:
-        """Return when the log was this owner's at some time after the call. Raises: Refused."""
+        """Confirm that the leader owned the log at some moment after the call. Raises: Refused."""
 
     def trimmed(self, seq: int, error: OutOfRange) -> Refusal:
-        """What to tell a reader whose next seq is gone."""
+        """Record the log's new start and return the refusal for a reader whose seq was trimmed."""
 
     def count_reading(self, by: int) -> None:
-        """So many consumers more are reading the log."""
+        """Add ``by`` to the number of consumers that are reading from the log."""

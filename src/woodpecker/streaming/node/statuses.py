@@ -1,4 +1,4 @@
-"""ManagerService.Status: what this node does with each pchannel, to whoever watches."""
+"""The ManagerService.Status stream, which reports the state of each pchannel on this node."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ BEAT_MS = 1000.0
 
 
 class Statuses:
-    """All Status streams of a node.
+    """Serves all Status streams of a node.
 
     Attributes:
-        is_known: a coordinator has asked, in this life.
+        is_known: whether a coordinator has asked for the status since the node started.
     """
 
     def __init__(self, context: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
@@ -31,12 +31,12 @@ class Statuses:
         self.is_known = False
 
     def wake(self) -> None:
-        """Something has changed: it is told at once."""
+        """Make every stream report changes now instead of at its next heartbeat."""
         for event in self._changed.values():
             event.set()
 
     async def serve(self, stream: Stream[frames.NodeStatus, frames.WatchStatus]) -> None:
-        """First everything, then what changed, and a beat each second."""
+        """Send the full status, then only changes, with a heartbeat every second."""
         if await stream.receive() is None:
             return
         self.is_known = True
@@ -91,7 +91,7 @@ class Statuses:
         stream: Stream[frames.NodeStatus, frames.WatchStatus],
         outbox: Outbox[frames.NodeStatus],
     ) -> None:
-        """Until whoever watches has gone."""
+        """Receive quota usage and the agreed time until the watcher disconnects."""
         try:
             while (frame := await stream.receive()) is not None:
                 self._context.quotas.hear(frame.others)

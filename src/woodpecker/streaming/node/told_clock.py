@@ -1,30 +1,31 @@
-"""This node's wall clock, as it is told to coordinators.
-
-Coordinators give nothing to a node whose clock is wrong; one that jumps would be used before they know. So no
-term begins by a clock that has just jumped: the ticks of a log never go back again.
-"""
+"""The node's wall clock as it is reported to coordinators."""
 
 from __future__ import annotations
 
 from woodpecker.runtime.runtime import Runtime
 
-MOST_JUMP_US = 60_000_000  # a minute, between two looks
-SETTLED_US = 5_000_000  # by then coordinators have heard of it
-AGREED_FOR_US = 5_000_000  # coordinators repeat it every second while it is needed
+MOST_JUMP_US = 60_000_000  # a larger step between two readings counts as a jump
+SETTLED_US = 5_000_000  # the time that coordinators need to learn of a jump
+AGREED_FOR_US = 5_000_000  # how long the agreed time is valid; it is resent each second if needed
 
 
 class ToldClock:
-    """Of one node."""
+    """Reports a node's wall clock to coordinators and detects when it jumps.
+
+    Coordinators assign nothing to a node whose clock is wrong, but they learn of a jump only after
+    a delay. No term may start during that delay, because the ticks of a log can never go back.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._ahead_us: int | None = None  # of the monotonic clock, when last looked at
+        self._ahead_us: int | None = None  # wall minus monotonic clock at the last reading
         self._jumped_us = 0
-        self._until_us = 0  # on the monotonic clock: not to be used before
-        self._agreed: tuple[int, int] | None = None  # what a coordinator said, and when (monotonic)
+        self._until_us = 0  # the monotonic time until which the last jump is reported
+        # The time that a coordinator last sent, and the monotonic time at which it arrived.
+        self._agreed: tuple[int, int] | None = None
 
     def tell(self) -> int:
-        """The wall clock, microseconds, for a coordinator."""
+        """Return the wall clock in microseconds for a coordinator, and record any jump."""
         now_us, monotonic_us = self._runtime.now_us(), int(self._runtime.monotonic_ms() * 1000)
         ahead_us = now_us - monotonic_us
         jumped_us = 0 if self._ahead_us is None else ahead_us - self._ahead_us
@@ -37,19 +38,23 @@ class ToldClock:
 
     @property
     def jumped_us(self) -> int:
-        """How far it has just jumped; 0: not so far that it matters, or coordinators have heard, or none is there."""
+        """The size of a recent jump of the clock.
+
+        It is 0 if the jump was too small to matter, if coordinators have had time to learn of it,
+        or if the clock has never been reported to one.
+        """
         if self._ahead_us is not None:
             self.tell()
         return self._jumped_us
 
     def hear(self, agreed_us: int) -> None:
-        """Take note of the time that most members agree on; 0 means that the coordinator did not say."""
+        """Record the time that most members agree on. 0 means that the coordinator sent none."""
         if agreed_us:
             self._agreed = agreed_us, int(self._runtime.monotonic_ms() * 1000)
 
     @property
     def agreed_us(self) -> int | None:
-        """The time that most members agree on, if a coordinator has told it just now."""
+        """The time that most members agree on, if a coordinator has sent it recently."""
         if self._agreed is None:
             return None
         passed_us = int(self._runtime.monotonic_ms() * 1000) - self._agreed[1]

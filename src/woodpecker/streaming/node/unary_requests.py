@@ -1,7 +1,8 @@
-"""Unary requests at the life that serves a pchannel: read points, transactions, control records.
+"""A leader's unary requests: read points, transaction states, offsets and control records.
 
-[C30] A read point is the acknowledged end, told after a proof of ownership begun since the request. (A replaced owner does not
-know what its successor acknowledged.)
+A read point is the acknowledged end of the log. It is returned only after a proof of ownership that
+began after the request arrived [C30], because a replaced leader does not know what its successor
+has acknowledged.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from woodpecker.streaming.node.sequencer import refusal_of
 
 
 async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
-    """What is acknowledged now, once it is proven that nobody else can have acknowledged more.
+    """Return the acknowledged end, after proving that no other leader has acknowledged more.
 
-    Raises: Refused: MOVED, GONE, UNAVAILABLE.
+    Raises: Refused (MOVED, GONE, UNAVAILABLE).
     """
     await channel_of(leader, request.vcid)
     position = leader.position
@@ -41,7 +42,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
 
 
 async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done:
-    """Begin a new segment of the log: options that were changed count from there on."""
+    """Start a new segment of the log, so that changed log options take effect."""
     leader.writer.roll()
     return requests.Done()
 
@@ -49,9 +50,9 @@ async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done
 async def describe_transaction(
     leader: PchannelLeader, request: requests.DescribeTransaction
 ) -> requests.TransactionState:
-    """Of everything sequenced so far, when that is acknowledged and the log was still ours.
+    """Return a transaction's state, once that state is durable and ownership is proven.
 
-    Raises: Refused: MOVED, UNAVAILABLE.
+    Raises: Refused (MOVED, UNAVAILABLE).
     """
     found = describe(leader.sequencer.fold, request.producer, request.epoch, request.txn_number)
     await leader.settled()
@@ -66,9 +67,9 @@ async def describe_transaction(
 async def committed(
     leader: PchannelLeader, request: requests.GetCommitted
 ) -> requests.CommittedOffsets:
-    """What a group of Kafka's consumers has committed, when all of it is acknowledged and the log was still ours.
+    """Return a Kafka consumer group's offsets, after pending writes and a proof of ownership.
 
-    Raises: Refused: MOVED, UNAVAILABLE.
+    Raises: Refused (MOVED, UNAVAILABLE).
     """
     await leader.settled()
     await leader.prove()
@@ -89,16 +90,21 @@ async def committed(
 async def append_control(
     leader: PchannelLeader, request: requests.AppendControl
 ) -> requests.ControlWritten:
-    """Write a control record, once. Raises: Refused; InvalidRequest: nothing has happened."""
+    """Write a control record, unless it was already written, and return its position.
+
+    Raises: Refused; InvalidRequest, in which case nothing was changed.
+    """
     if leader.refusal is not None:
         raise Refused(leader.refusal)
     size, most = len(request.payload), leader.settings.message_max_bytes
-    if size > most:  # the log would refuse it when the fold holds it already
+    # Check the size here: the log would reject the record only after the fold had applied it.
+    if size > most:
         raise InvalidRequest(f"a payload of {size} bytes; allowed are {most}")
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
         await leader.settled()
-        if judged.needs_proof:  # what is not here may be at a newer owner
+        # What is missing from this fold may exist on a newer leader [C7].
+        if judged.needs_proof:
             await leader.prove()
         raise Refused(judged.refusal)
     if request.kind == "vc-keep":
@@ -117,15 +123,17 @@ async def append_control(
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
-    """Raises: Refused: MOVED or UNKNOWN: what ended the writer says where to go on, not what befell it.
+    """Write a control record and wait until it is acknowledged.
 
-    InvalidRequest: no record can say so.
+    Raises:
+        Refused: MOVED or UNKNOWN. The writer's error is translated into what the client should do.
+        InvalidRequest: the request does not fit into a record.
     """
     try:
         meta = leader.sequencer.write_control(write.body, vcid=write.vcid, payload=payload)
         leader.timers.decided()
         await leader.written(meta)
-    except InvalidRequest:  # nothing has happened
+    except InvalidRequest:  # nothing was changed
         raise
     except WoodpeckerError as error:
         raise Refused(refusal_of(error)) from error

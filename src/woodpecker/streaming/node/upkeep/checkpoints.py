@@ -1,8 +1,10 @@
-"""Checkpoints of a pchannel: the fold at an acknowledged border, as an immutable object of its log.
+"""Writes and loads checkpoints: a fold at an acknowledged seq, stored as an immutable log object.
 
-- [C27] The object is durable and was read back before the record names it. The record keeps the two newest; its
-  seq only grows, so a stale owner's checkpoint, true but older, changes nothing.
-- [C28] If none is readable and the log does not begin at 0, the pchannel is corrupt: never an empty table.
+- [C27] The object is durable and has been read back before the record refers to it. The record
+  keeps the two newest checkpoints. Its seq only grows, so a replaced leader's checkpoint, which is
+  correct but older, changes nothing.
+- [C28] If no checkpoint is readable and the log does not begin at 0, the pchannel is corrupt. It is
+  never opened with empty tables.
 - [L33] No checkpoint is deleted while a backup holds the log.
 """
 
@@ -33,14 +35,14 @@ _log = logging.getLogger("woodpecker.streaming")
 
 @dataclass(slots=True, kw_only=True)
 class Progress:
-    """How far an opening has come, in entries of the log."""
+    """How many log entries the opening of a pchannel has replayed, and how many it must replay."""
 
     done: int = 0
     total: int = 0
 
 
 async def in_steps(runtime: Runtime, work: Generator[None, None, Done]) -> Done:
-    """What ``work`` returns; others have their turn after each of its steps."""
+    """Run a generator and return its result, yielding to the event loop after each step."""
     while True:
         try:
             next(work)
@@ -51,11 +53,15 @@ async def in_steps(runtime: Runtime, work: Generator[None, None, Done]) -> Done:
 
 
 async def load_checkpoint(records: StreamRecords, log: Log, runtime: Runtime) -> Fold:
-    """The newest checkpoint that can be read; an empty fold if there never was one.
+    """Load the newest readable checkpoint, or return an empty fold if none was ever written.
 
-    Raises: Corrupt: there are some, and none can be read. Unavailable, InvalidRequest (a newer version).
+    Raises:
+        Corrupt: checkpoints exist, but none can be read.
+        InvalidRequest: a newer version wrote the checkpoint.
+        Unavailable: the store is unreachable.
     """
-    for _ in range(2):  # a newer one may have replaced what the record said
+    # Try twice, because a newer checkpoint may have replaced those that the record listed.
+    for _ in range(2):
         record = (await records.load(CHECKPOINTS.key(log.log_id))).record
         if record is None or not record.checkpoints:
             return Fold()
@@ -69,7 +75,7 @@ async def load_checkpoint(records: StreamRecords, log: Log, runtime: Runtime) ->
 
 
 async def _read(log: Log, ref: CheckpointRef) -> memoryview:
-    """Its bytes as they were written. Raises: Corrupt, NotFound, Unavailable."""
+    """Read a checkpoint's bytes and verify their digest. Raises: Corrupt, NotFound, Unavailable."""
     data = memoryview(await log.objects.get(ref.object))
     if digest_of(data) != ref.digest:
         where = _where(log, ref)
@@ -92,10 +98,12 @@ def _where(log: Log, ref: CheckpointRef) -> str:
 async def fold_rest(
     log: Log, fold: Fold, end: int, progress: Progress, index: OffsetIndex | None = None
 ) -> None:
-    """Fold and mark what the log holds above the checkpoint, up to ``end``. Columns are read, payloads not looked at.
+    """Fold and index the log from the checkpoint up to ``end``, using only the batch metadata.
 
-    Raises: Corrupt: it does not follow, or the log was trimmed above the checkpoint: never an empty table [C28].
-    Unavailable, InvalidRequest (a newer version).
+    Raises:
+        Corrupt: the batches do not continue the checkpoint, or the log was trimmed past it [C28].
+        InvalidRequest: a newer version wrote the log.
+        Unavailable: the store is unreachable.
     """
     begin = fold.next_seq
     progress.total = end - begin
@@ -122,16 +130,18 @@ async def fold_rest(
 
 
 def name_of(seq: int, token: str) -> str:
-    """Name of the object of a checkpoint; ``token``: never used before."""
+    """Return the object name for a checkpoint. ``token`` must never have been used before."""
     return f"{PREFIX}{seq:020d}-{token}"
 
 
 async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
-    """Delete objects that a hold kept, or whose openers died before the record named them.
+    """Delete leftover checkpoints, which a hold kept or whose leader died before recording them.
 
-    Only below the oldest checkpoint named: whoever still writes one there is refused by its seq.
-    Returns: False if a hold keeps them, so that this must be called again.
-    Raises: Unavailable and the like.
+    Only objects below the oldest recorded checkpoint are deleted. A leader that is still writing
+    one there cannot record it, because its seq is too low.
+
+    Returns: False if a hold still keeps them, so that this must be called again.
+    Raises: Unavailable and other errors of the store.
     """
     named = {ref.object for ref in record.checkpoints}
     if len(named) < KEPT:
@@ -142,7 +152,10 @@ async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
 
 
 async def _unreadable(records: StreamRecords, log: Log) -> str:
-    """The object of the newest checkpoint, if it cannot be read: as the older one it would be of no use [C23]."""
+    """Return the object name of the newest checkpoint if it is unreadable, or an empty string.
+
+    Such a checkpoint must not be kept as the older of the two, which is the fallback [C23].
+    """
     record = (await records.load(CHECKPOINTS.key(log.log_id))).record
     if record is None or not record.checkpoints:
         return ""
@@ -154,7 +167,7 @@ async def _unreadable(records: StreamRecords, log: Log) -> str:
 
 
 def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
-    """How a record names the object ``name``, whose bytes ``data`` encode ``fold``."""
+    """Build the reference to the object ``name``, whose bytes ``data`` encode ``fold``."""
     return CheckpointRef(
         seq=fold.next_seq,
         low=fold.low,
@@ -166,7 +179,7 @@ def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
 
 
 async def put_checkpoint(log: Log, runtime: Runtime, fold: Fold, name: str) -> CheckpointRef:
-    """Write the object and read it back [C27]. Raises: as ``write_checkpoint``."""
+    """Write the object and read it back [C27]. Raises: the errors of ``write_checkpoint``."""
     data = await in_steps(runtime, encoding(fold))
     ref = ref_of(fold, name, data)
     await log.objects.put(name, data)
@@ -184,14 +197,17 @@ async def write_checkpoint(
     is_first: bool,
     on_leftovers: Callable[[], None],
 ) -> CheckpointsRecord:
-    """Make ``fold``, which nobody else changes, the newest checkpoint.
+    """Make ``fold`` the newest checkpoint. The fold must not change during the call.
 
     Args:
-        name: of an object that never was there.
-        is_first: of this life: what the one before left as its newest is read again.
-        on_leftovers: called if old checkpoints stay for ``sweep_checkpoints`` to delete.
+        name: an object name that has never been used.
+        is_first: this is the leader's first checkpoint, so the newest checkpoint of its predecessor
+            is verified again.
+        on_leftovers: called if old checkpoints remain for ``sweep_checkpoints`` to delete.
 
-    Raises: Unavailable, OutcomeUnknown: try again later. Corrupt: it could not be read back.
+    Raises:
+        Unavailable, OutcomeUnknown: try again later.
+        Corrupt: the object could not be read back.
     """
     ref = await put_checkpoint(log, runtime, fold, name)
     bad = await _unreadable(records, log) if is_first else ""
@@ -204,10 +220,12 @@ async def write_checkpoint(
             assert found is not None
             return found
         if kept and kept[0].seq >= ref.seq:
-            dropped = (ref,)  # a newer owner's is there
+            # A newer leader has already recorded a checkpoint.
+            dropped = (ref,)
             assert found is not None
             return found
-        kept = tuple(sorted(kept, key=lambda other: other.object == bad))  # a bad one goes first
+        # Sort an unreadable checkpoint last, so that it is the first to be dropped.
+        kept = tuple(sorted(kept, key=lambda other: other.object == bad))
         dropped = kept[KEPT - 1 :]
         return CheckpointsRecord(checkpoints=(ref, *kept[: KEPT - 1]))
 

@@ -1,4 +1,4 @@
-"""What one life of an owner shows to the observer: counted in plain numbers, told once a second."""
+"""The metrics of one pchannel leader."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
 
 
 class Counts:
-    """Counters of one life. The hot path adds to numbers; ``tell`` hands over what was added."""
+    """Collects a leader's counters and passes them to the observer.
+
+    The hot path only adds to plain integers, and ``tell`` flushes them once a second.
+    """
 
     def __init__(self, observer: Observer, pchannel: str) -> None:
         self.is_silent = observer is SILENT
@@ -23,38 +26,38 @@ class Counts:
         self._pchannel = pchannel
         self._batches = self._bytes = self._repeats = self._delivered = 0
         self._messages = 0
-        self.messages_s = self.delivered_s = 0  # in the second before `tell`
+        self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
 
     def ack(self, size_bytes: int, took_ms: float) -> None:
-        """A batch was acknowledged to its producer."""
+        """Count a batch that was acknowledged to its producer, and record its latency."""
         self._batches += 1
         self._bytes += size_bytes
         if not self.is_silent:
             self._observer.observe(Histogram.STREAM_ACK, took_ms)
 
     def written(self, messages: int) -> None:
-        """So many messages are durable."""
+        """Count messages that have become durable."""
         self._messages += messages
 
     def repeat(self) -> None:
-        """A batch was here before."""
+        """Count a duplicate batch."""
         self._repeats += 1
 
     def delivered(self, messages: int) -> None:
-        """So many messages were sent to a consumer."""
+        """Count messages that were sent to a consumer."""
         self._delivered += messages
 
     def refused(self, refusal: Refusal) -> None:
-        """A batch was refused."""
+        """Count a refused batch by its error code."""
         self.add(Counter.STREAM_PRODUCE_REFUSED, kind=refusal.kind)
 
     def add(self, name: Counter, n: int = 1, **labels: str) -> None:
-        """Anything that is rare."""
+        """Add to any other counter. This is slower, so use it for rare events."""
         self._others[name, tuple(labels.items())] += n
 
     def tell(self) -> None:
-        """Hand over what was counted since the last time."""
+        """Pass everything counted since the last call to the observer."""
         count = self._observer.count
         for name, n in (
             (Counter.STREAM_PRODUCE_BATCHES, self._batches),
@@ -74,7 +77,7 @@ class Counts:
         self, fold: Fold, ticks: Ticks, rate: RateState, *, now_us: int, unsaved_bytes: int,
         cursor_lag: int, tail: int, catchup: int,
     ) -> None:  # fmt: skip
-        """The gauges of this pchannel."""
+        """Set the gauges of this pchannel."""
         for name, value in (
             (Gauge.STREAM_RATE_STATE, _MODES[rate.mode]),
             (Gauge.STREAM_TXN_OPEN, len(fold.open)),
@@ -89,7 +92,7 @@ class Counts:
             self._observer.gauge(Gauge.STREAM_READERS, readers, pchannel=self._pchannel, mode=mode)
 
     def hide(self) -> None:
-        """This life has ended: tell what is left; its gauges are zero."""
+        """Flush the counters and set the gauges to zero when the leader stops."""
         self.tell()
         empty = Fold()
         self.show(

@@ -1,8 +1,4 @@
-"""The index of offsets of one owner's life: parts as objects of the log, the newest one in memory.
-
-A part is written with each checkpoint, until it is large enough and the next one begins. So what is in
-no object is folded again when the log is taken over, and marked on the way.
-"""
+"""The index that maps Kafka offsets and timestamps to positions in a pchannel's log."""
 
 from __future__ import annotations
 
@@ -29,8 +25,8 @@ from woodpecker.streaming.core.marks import (
 )
 
 PREFIX = "offsets/"
-PART_BYTES = 64 << 20  # of log
-CACHE_BYTES = 16 << 20  # of parts that were read
+PART_BYTES = 64 << 20  # a part is complete once it covers this many bytes of the log
+CACHE_BYTES = 16 << 20  # the size of the cache of loaded parts
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -43,50 +39,64 @@ class _Ref:
 
 
 class OffsetIndex:
-    """See the module. One event loop.
+    """One leader's offset index. Its parts are objects of the log, and the newest is in memory.
+
+    The newest part is written with each checkpoint until it is large enough, and then a new part
+    begins. Batches that no stored part covers are therefore folded again at the next take-over,
+    which indexes them. Use it from one event loop.
 
     Args:
-        fold: as far as it was folded before the first ``add``; it goes on.
+        fold: the leader's live fold, in its state before the first ``add``.
     """
 
     def __init__(self, log: Log, fold: Fold) -> None:
         self._log = log
         self._fold = fold
         self._marking = Marking(fold.next_seq, dict(fold.offsets))
-        self._refs: list[_Ref] | None = None  # sorted; None: not looked for yet
-        self._replaced: set[str] = set()  # parts that are no longer used, and not yet deleted
+        self._refs: list[_Ref] | None = None  # sorted; None until the parts have been listed
+        self._replaced: set[str] = set()  # obsolete parts that are not yet deleted
         self._listing = asyncio.Lock()
         self._cache: OrderedDict[str, Part | None] = OrderedDict()
         self._cached_bytes = 0
 
     def add(self, meta: BatchMeta, size_bytes: int) -> None:
-        """The next batch that is acknowledged, and folded."""
+        """Index the next batch, which must already be acknowledged and folded."""
         if meta.seq == self._fold.counted_from:
             self._marking = Marking(meta.seq, self._fold.first_counted(meta.tick))
         self._marking.add(meta, size_bytes)
 
-    # --- looking up ---
+    # --- lookups ---
 
     async def place_of_offset(self, vcid: int, offset: int) -> Place:
-        """At or before the batch that holds it; seq 0: nothing is known. Raises: Unavailable."""
+        """Return a place at or before the batch that contains ``offset`` [C36].
+
+        Its seq is 0 if the index knows none. Raises: Unavailable.
+        """
         span = await self._last(lambda span: span.before(vcid)[0] <= offset)
         return (0, 0) if span is None else place_of_offset(span, vcid, offset)
 
     async def place_of_time(self, vcid: int, time_ms: int) -> Place:
-        """At or before the first message that new; seq 0: nothing is known. Raises: Unavailable."""
+        """Return a place at or before the first message with a time of ``time_ms`` or later.
+
+        Its seq is 0 if the index knows none. Raises: Unavailable.
+        """
         span = await self._last(lambda span: span.before(vcid)[1] < time_ms)
         return (0, 0) if span is None else place_of_time(span, vcid, time_ms)
 
     async def knows_older(self) -> bool:
-        """Whether messages from before the counting have their offsets. Raises: Unavailable."""
+        """Return whether messages written before offsets were counted are indexed too.
+
+        Raises: Unavailable.
+        """
         refs = await self._found()
         return bool(refs) and refs[0].begin < self._fold.counted_from
 
     async def offset_from(self, vcid: int, seq: int, tail: Place) -> Place:
-        """A place at or after ``seq``; between them may lie more.
+        """Return a place at or after ``seq``. Messages of the channel may lie between the two.
 
         Args:
-            tail: where the log ends now, and the channel's next offset there.
+            tail: the current end of the log and the channel's next offset there.
+
         Raises: Unavailable.
         """
         refs, marking = await self._found(), self._marking
@@ -105,7 +115,7 @@ class OffsetIndex:
         return seq, after.before(vcid)[0]
 
     async def _last(self, is_before: Callable[[Span], bool]) -> Span | None:
-        """The last span that began before what is looked for."""
+        """Return the last span that begins before the target, by binary search."""
         if is_before(self._marking):
             return self._marking
         refs = await self._found()
@@ -114,7 +124,8 @@ class OffsetIndex:
         while low < high:
             middle = (low + high) // 2
             part = await self._load(refs[middle])
-            if part is None:  # lost: as if it were not there
+            # Treat an unreadable part as if it did not exist.
+            if part is None:
                 refs = [ref for ref in refs if ref is not refs[middle]]
                 high -= 1
             elif is_before(part):
@@ -124,19 +135,19 @@ class OffsetIndex:
         return found
 
     async def _found(self) -> list[_Ref]:
-        """The parts that are there. Raises: Unavailable."""
+        """Return the stored parts, listing them on the first call. Raises: Unavailable."""
         async with self._listing:
             if self._refs is None:
                 names = [one.name for one in await self._log.objects.list(PREFIX)]
                 newest = {
                     ref.begin: ref for ref in map(_ref_of, names)
-                }  # sorted: the longest is last
+                }  # the names are sorted, so the longest part with each beginning wins
                 self._refs = list(newest.values())
                 self._replaced.update(set(names) - {ref.name for ref in self._refs})
         return self._refs
 
     async def _load(self, ref: _Ref) -> Part | None:
-        """None: it cannot be read. Raises: Unavailable."""
+        """Return a part, or None if it is missing or unreadable. Raises: Unavailable."""
         if ref.name in self._cache:
             self._cache.move_to_end(ref.name)
             return self._cache[ref.name]
@@ -157,11 +168,14 @@ class OffsetIndex:
     # --- writing ---
 
     def cut(self, fold: Fold) -> None:
-        """``save`` is going to be called for this fold, as it is sequenced now."""
+        """Mark the current end of ``fold`` as the point up to which the next ``save`` writes."""
         self._marking.cut(fold.next_seq)
 
     async def save(self, fold: Fold, *, earliest: int, token: str) -> None:
-        """Write what is marked up to the cut, which is acknowledged. Raises: Unavailable, OutcomeUnknown."""
+        """Write the index up to the cut, which must be acknowledged by now.
+
+        Raises: Unavailable, OutcomeUnknown.
+        """
         marking = self._marking
         if fold.counted_from < 0:
             return
@@ -173,13 +187,16 @@ class OffsetIndex:
             self._marking = marking.rest(fold.offsets)
 
     async def put(self, part: Part, *, earliest: int, token: str) -> None:
-        """Write a part; what ended before ``earliest`` goes. Raises: Unavailable, OutcomeUnknown."""
+        """Write a part, and delete the parts that end at or before ``earliest``.
+
+        Raises: Unavailable, OutcomeUnknown.
+        """
         name = f"{PREFIX}{part.begin:020d}-{part.end:020d}-{token}"
         await self._log.objects.put(name, encode_part(part))
         await self._replace(_ref_of(name), earliest)
 
     async def _replace(self, new: _Ref, earliest: int) -> None:
-        """It stands for what began where it does; what was trimmed goes."""
+        """Add ``new``, and drop the part with the same beginning and parts that were trimmed."""
         refs = await self._found()
         old = [ref for ref in refs if ref.begin == new.begin or ref.end <= earliest]
         kept = [ref for ref in refs if ref not in old] + [new]
@@ -192,7 +209,7 @@ class OffsetIndex:
 
 
 async def delete_unless_held(log: Log, names: Collection[str]) -> bool:
-    """Delete objects that nothing names any more. False: a backup holds the log, so they stay [L33]."""
+    """Delete unreferenced objects. Keep them and return False if a backup holds the log [L33]."""
     if names:
         if await log.is_held():
             return False
@@ -201,7 +218,7 @@ async def delete_unless_held(log: Log, names: Collection[str]) -> bool:
 
 
 async def drop_parts_beyond(log: Log, tail: int) -> None:
-    """Delete the parts of a restored log that mark entries which the backup does not contain [C36]."""
+    """Delete the parts of a restored log that index entries missing from the backup [C36]."""
     names = [one.name for one in await log.objects.list(PREFIX)]
     await log.objects.delete(*(name for name in names if _ref_of(name).end > tail))
 

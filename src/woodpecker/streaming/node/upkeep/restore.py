@@ -1,6 +1,7 @@
-"""Making the imported logs of a backup ready for their first owners. ``core/restoring.py`` has the rules.
+"""Prepares the logs imported from a backup for their first leaders.
 
-Each log is folded here exactly as an owner will fold it, so a restore that succeeds can be served.
+``core/restoring.py`` has the rules. Each log is folded here exactly as a leader will fold it, so a
+restore that succeeds can be served.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _log = logging.getLogger("woodpecker.backup")
 
 
 class Restoring:
-    """The pchannels of one restore, which nobody serves yet."""
+    """Prepares the pchannels of one restore, before any node serves them."""
 
     def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
         self._records = records
@@ -38,13 +39,14 @@ class Restoring:
         named: Mapping[str, Sequence[CheckpointRef]],
         vcids: Iterable[int],
     ) -> list[Corrupt]:
-        """Record each log's checkpoints and move consumers back to where the logs end.
+        """Record each log's checkpoints and rewind consumers that are past the restored end.
 
         Args:
-            named: the checkpoints that the backup names, by the name of their log.
-            vcids: the channels of the backup. One that no log knows yet is empty.
-        Returns: an error for each log that no owner could open.
-        Raises: Unavailable, OutcomeUnknown; InvalidRequest: a newer format.
+            named: the checkpoints that the backup lists, by the name of their log.
+            vcids: the channels in the backup. A channel that no log knows yet counts as empty.
+
+        Returns: an error for each log that no leader could open.
+        Raises: Unavailable, OutcomeUnknown; InvalidRequest if the format is newer.
         """
         ends = dict.fromkeys(vcids, 0)
         with_groups: list[Log] = []
@@ -61,19 +63,23 @@ class Restoring:
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             if fold.groups:
                 with_groups.append(log)
-        # Folds can be large, so those with groups are read a second time rather than all kept in memory.
+        # Folds can be large, so logs with consumer groups are folded a second time instead of being
+        # kept in memory.
         for log in with_groups:
             await self._rewind_groups(log, ends)
         return broken
 
     async def _choose_checkpoints(self, log: Log, named: Sequence[CheckpointRef]) -> None:
-        """Keep the newest checkpoints that lie within the log. Later ones describe what it will not become."""
+        """Keep the newest checkpoints that lie within the restored log.
+
+        Later checkpoints describe entries that the backup does not contain.
+        """
         earliest, tail = await log.earliest(), await log.tail()
         there = [one.name for one in await log.objects.list(checkpoints.PREFIX)]
         found = [ref for ref in named if ref.object in there]
         usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
         if not usable and earliest > 0:
-            # Backups of older versions may contain a checkpoint that their index does not name.
+            # Backups made by older versions may contain a checkpoint that their index omits.
             found = [ref for name in reversed(there) if (ref := await self._examine(log, name))]
             usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
         await self._keep_only(log, usable[: checkpoints.KEPT])
@@ -99,9 +105,10 @@ class Restoring:
         return fold, index
 
     async def _rewind_groups(self, log: Log, ends: Mapping[int, int]) -> None:
-        """Save corrected offsets as the log's only checkpoint, so that no owner folds the old commits again.
+        """Save the rewound group offsets as the log's only checkpoint.
 
-        Appending a commit would need a writer, and a log of mode quorum has no journals yet.
+        That way no leader folds the old commits again. Appending a commit instead would need a
+        writer, and a log in quorum mode has no journals yet.
         """
         fold, index = await self._fold(log)
         groups = {name: group_within(group, ends) for name, group in fold.groups.items()}

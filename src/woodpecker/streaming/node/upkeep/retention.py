@@ -1,8 +1,4 @@
-"""Trimming a pchannel's log: as far as checkpoints, cursors and retention let it go, never through a transaction.
-
-``core/retention.py`` has the rule. The log's own trim looks at the cursors after it has published what it
-means to do, so a cursor that comes to be meanwhile is seen or told [L30].
-"""
+"""Applies retention to a pchannel's log. ``core/retention.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -24,16 +20,20 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Retention:
-    """Of one life of an owner."""
+    """Trims one leader's log as far as checkpoints, cursors and retention settings allow [C23].
+
+    It never trims through a transaction. The log's own trim publishes its intention before it reads
+    the cursors, so a cursor that is created meanwhile is either seen or notified [L30].
+    """
 
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
         self._next_ms = leader.runtime.monotonic_ms() + EVERY_MS
-        self._done_at = -1  # the tail when there was nothing left to expire
+        self._done_at = -1  # the end of the log when nothing was left to expire
         self._may_expire: set[int] = set()  # vcids whose cleanup policy was checked
 
     def is_due(self) -> bool:
-        """Whether it is time to look, and anything may go at all."""
+        """Return whether it is time to poll again and anything could be trimmed."""
         leader = self._leader
         if leader.runtime.monotonic_ms() < self._next_ms:
             return False
@@ -42,14 +42,15 @@ class Retention:
         return acked != self._done_at and self._kept_from(acked) > leader.earliest
 
     async def apply(self) -> None:
-        """Trim what may go. Raises: Refused, WoodpeckerError: not now."""
+        """Trim whatever may be removed. Raises: Refused, WoodpeckerError: try again later."""
         leader, acked = self._leader, self._leader.sequencer.acked
         most = self._kept_from(acked)
         if most <= leader.earliest or not await self._ages_are_valid():
             return
         found = (await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))).record
         kept = self._kept_from(await self._aged(acked))
-        await leader.settled()  # a trim or deletion that is not durable may yet be lost
+        # Wait first, because a channel's trim or deletion could still be lost until it is durable.
+        await leader.settled()
         retention_low = await low_at(leader, kept)
         point = trim_point(
             found or CheckpointsRecord(), cursor_lows=(), retention_low=retention_low
@@ -57,7 +58,8 @@ class Retention:
         if point > leader.earliest:
             await self._trim(point)
         if kept == most and leader.earliest >= point:
-            self._done_at = acked  # nothing more will be old until something is written
+            # Nothing more can expire until something is written.
+            self._done_at = acked
 
     def _kept_from(self, aged: int) -> int:
         fold = self._leader.sequencer.fold
@@ -65,11 +67,13 @@ class Retention:
         if not fold.deleted and all(
             one.retention_age_s is None and not one.trim_before for one in channels
         ):
-            return 0  # nothing was let go: only records of owners stand before the first channel
+            # No channel has given up any data, and only the leaders' own records precede the first
+            # channel.
+            return 0
         return kept_from(channels, aged=aged, tail=self._leader.sequencer.acked)
 
     async def _aged(self, acked: int) -> int:
-        """The first seq that is young enough for the channel that keeps messages longest."""
+        """Return the first seq that is within the longest retention age of any channel."""
         channels = self._leader.sequencer.fold.vchannels.values()
         ages = [one.retention_age_s for one in channels if one.retention_age_s is not None]
         if not ages:
@@ -79,7 +83,7 @@ class Retention:
         )
 
     async def _ages_are_valid(self) -> bool:
-        """False while a compacted topic has an age that the coordinator must still remove [C37]."""
+        """Return False while a compacted topic has an age that must still be removed [C37]."""
         records = self._leader.context.records
         channels = dict(self._leader.sequencer.fold.vchannels)
         self._may_expire.intersection_update(channels)
@@ -96,16 +100,18 @@ class Retention:
 
     async def _trim(self, point: int) -> None:
         leader = self._leader
-        await leader.prove()  # only the owner trims
+        # A replaced leader must not trim.
+        await leader.prove()
         report = await leader.log.trim(point, hold=True)
         if report.trim_point < point and await self._let_go_of_old(point):
             report = await leader.log.trim(point, hold=True)
         leader.earliest = max(leader.earliest, report.trim_point)
 
     async def _let_go_of_old(self, point: int) -> bool:
-        """Cursors hold for so long only: those behind the bound let go; whether any did.
+        """Advance cursors that held the log beyond ``cursor_hold_s``; return whether any changed.
 
-        Those of deleted channels go at once: one may have come to be beside the deletion.
+        Cursors of deleted channels are deleted at once. One can exist if it was created while its
+        channel was being deleted.
         """
         leader = self._leader
         hold_us = leader.settings.cursor_hold_s * 1_000_000
@@ -123,7 +129,7 @@ class Retention:
         return moved
 
     async def _move(self, cursor: Cursor, bound: int) -> bool:
-        """What is done stays in its data: its holder will be told what was trimmed."""
+        """Move a cursor but keep its data, so that its consumer is told what was trimmed."""
         _log.error(
             "%s: subscription %s stayed at seq %d for longer than a cursor may hold the log; what is below "
             "seq %d goes",

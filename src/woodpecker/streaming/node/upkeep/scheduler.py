@@ -1,4 +1,4 @@
-"""What a serving owner does besides serving: clock, expiry, rates, checkpoints, retention."""
+"""Schedules a leader's background work: clock, timeouts, rates, checkpoints and retention."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from woodpecker.streaming.node.upkeep.retention import Retention
 from woodpecker.streaming.node.write.pressure import loads_of
 
 LOOK_MS = 1000.0
-LAG_MS = 5 * 60_000.0  # a store has to be asked for all cursors
+LAG_MS = 5 * 60_000.0  # cursor lag is measured rarely, because it reads every cursor from the store
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 class Upkeep:
-    """The tasks of one life. Stop it before the life is closed.
+    """Runs the background tasks of one leader. Stop it before closing the leader.
 
     Args:
-        on_lost: the life has ended by itself; called once.
-        replayed: entries that this life found above the newest checkpoint.
+        on_lost: called once if the leader ends without being asked to.
+        replayed: the number of entries that the leader found after the newest checkpoint.
     """
 
     def __init__(
@@ -42,17 +42,17 @@ class Upkeep:
     ) -> None:
         self._leader = leader
         self._on_lost = on_lost
-        # A record of a term alone is not worth a checkpoint, which leaves a revision in etcd.
+        # A term record alone is not worth a checkpoint, which leaves a revision in etcd.
         self._idle_seq = 0 if replayed else leader.sequencer.fold.next_seq
-        self._saved_seq = 0  # of the newest checkpoint of this life
+        self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
-        self._is_swept = False  # whether no old checkpoints are known to be left
-        self._changed_ms: float | None = None  # since when there is something to save
+        self._is_swept = False  # True while no obsolete checkpoints are known to remain
+        self._changed_ms: float | None = None  # when unsaved changes were first noticed
         self._retention = Retention(leader)
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
-        self._cursor_lag = 0  # entries
-        self._said = ""  # why nothing could be saved; once is enough
+        self._cursor_lag = 0  # in entries
+        self._said = ""  # the last error logged by _save, so that it is not logged again
         spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
         self._tasks = [
@@ -65,14 +65,14 @@ class Upkeep:
             self._tasks.append(spawn(work, f"cursor lag of {leader.name}"))
 
     async def stop(self) -> None:
-        """End all of it."""
+        """Cancel all tasks and stop counting the pchannel's stored bytes against quotas."""
         await cancel_and_wait(*self._tasks, self._saving)
         self._leader.context.quotas.forget(self._leader.name)
 
     async def write_checkpoint(self) -> CheckpointsRecord | None:
-        """Save the fold as it is, once it is acknowledged; None: nothing has changed.
+        """Save the current fold once it is acknowledged. Return None if nothing has changed.
 
-        Raises: Refused, WoodpeckerError: it is not saved.
+        Raises: Refused, WoodpeckerError: the checkpoint was not saved.
         """
         leader = self._leader
         fold = leader.sequencer.fold.copy()
@@ -101,7 +101,7 @@ class Upkeep:
         self._is_swept = False
 
     async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
-        """A bug ends the life, not just its upkeep."""
+        """Run ``work`` and end the leader if it fails, so that none serves without upkeep."""
         try:
             await work
         except Exception as error:
@@ -179,7 +179,8 @@ class Upkeep:
             await self._retention.apply()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
-            reason = re.sub(r"\d+", "", str(error))  # sizes differ each time
+            # Compare errors without their numbers, because the sizes in them differ each time.
+            reason = re.sub(r"\d+", "", str(error))
             if reason != self._said:
                 _log.warning("%s: no checkpoint or trim, tried again: %s", leader.name, error)
             self._said = reason

@@ -1,4 +1,4 @@
-"""Messages as a producer sent them: checked, and turned into what the log takes."""
+"""Validates a producer's messages and converts their columns into log entry headers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _RESERVED = KEY_HEADER[:1]
 
 
 def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
-    """What is wrong with them, or None. Plain payloads cost nothing."""
+    """Return the refusal for invalid messages, or None. Payloads are not inspected."""
     count = len(messages)
     if count > settings.batch_max_messages:
         return _invalid(
@@ -46,13 +46,17 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
 
 
 def batch_type(messages: Messages) -> str:
-    """The type that all of them have, or ""."""
+    """Return the type that all messages share, or an empty string if there is none."""
     types = messages.types
     return types[0] if types and list(types).count(types[0]) == len(types) else ""
 
 
 def headers_of(messages: Messages, type_: str) -> Sequence[Properties] | None:
-    """Headers of their log entries; None: none has any. ``type_``: the batch's."""
+    """Return the log entry headers of each message, or None if no message needs any.
+
+    Args:
+        type_: the type of the whole batch. If it is set, the headers do not repeat it.
+    """
     has_types = bool(messages.types) and not type_ and any(messages.types)
     if not messages.keys and not messages.properties and not has_types:
         return None

@@ -1,4 +1,4 @@
-"""What presses on a pchannel, measured; ``core/rates.py`` says what producers are told."""
+"""Measures the load on a pchannel. ``core/rates.py`` derives the produce rate from it."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from woodpecker.streaming.core.rates import Load
 from woodpecker.streaming.node.leader import PchannelLeader
 
-SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # of the oldest unacknowledged batch
+SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # the age of the oldest unacknowledged batch
 SOFT_UNSAVED_BYTES, HARD_UNSAVED_BYTES = 256 << 20, 1 << 30
 
 
 def loads_of(leader: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
-    """All sources of pressure now."""
+    """Return the current value and the limits of each source of backpressure."""
     queue = leader.settings.queue_bytes
     age_s = (leader.sequencer.oldest_unacked_us or 0) / 1e6
     return (

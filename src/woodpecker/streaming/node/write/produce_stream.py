@@ -1,8 +1,4 @@
-"""Produce streams: one per client and pchannel, with any number of producers on it.
-
-Frames are taken one after another; each is judged, sequenced and put in the writer's queue without an
-await. Waiting is done before: while too much of this stream is unanswered, nothing more is received.
-"""
+"""The server side of a Produce stream."""
 
 from __future__ import annotations
 
@@ -39,7 +35,8 @@ from woodpecker.streaming.node.sequencer import Answer, Sequencer, moved, refusa
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, problem_of
 from woodpecker.streaming.ports import Stream
 
-CREDIT_BYTES = 16 << 20  # unanswered on one stream, and as much in answers that are not sent
+# The limit for one stream's unanswered requests, and separately for its unsent responses.
+CREDIT_BYTES = 16 << 20
 LATER_MS = 100
 PRODUCER_MAX_CHARS = 200
 
@@ -48,14 +45,19 @@ _log = logging.getLogger("woodpecker.streaming")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Session:
-    """A producer on this stream."""
+    """A producer that is attached to this stream."""
 
     producer: str
     epoch: int
 
 
 class Production:
-    """One Produce stream on the life that serves it."""
+    """Serves one Produce stream, which carries any number of one client's producers to a pchannel.
+
+    Frames are handled one at a time. Each batch is validated, sequenced and queued for the writer
+    without an await in between [C5]. All waiting happens before that: while too many bytes of the
+    stream are unanswered, no further frame is handled.
+    """
 
     def __init__(
         self, leader: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
@@ -69,7 +71,7 @@ class Production:
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
-        self._doubts: list[Answer] = []  # refusals that only the owner may give
+        self._doubts: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -91,16 +93,17 @@ class Production:
             self._leader.part(number)
             await cancel_and_wait(receiving, self._proving)
 
-    # --- what the life says ---
+    # --- notifications from the leader ---
 
     def leave(self, last: frames.Moved) -> None:
-        """The life has ended and everything is answered that can be."""
+        """End the stream after the leader has stopped and has answered all that it could."""
         if self._unanswered:
-            self._stream.cut()  # what became of the rest is not known
+            # The outcome of the remaining requests is unknown, and a cut tells the client so.
+            self._stream.cut()
         self._outbox.end(last, frames.Closed())
 
     def tell_rate(self, rate_bytes_s: int) -> None:
-        """How fast producers may send from now on."""
+        """Notify the client of the rate at which its producers may send from now on."""
         self._outbox.put(frames.Rate(rate_bytes_s=rate_bytes_s))
 
     # --- receiving ---
@@ -108,7 +111,7 @@ class Production:
     async def _receive(self) -> None:
         try:
             await self._receive_all()
-        except Refused:  # the client has gone
+        except Refused:  # the client has disconnected
             self._outbox.end()
         except Exception:  # noqa: BLE001  the log says why, the client sees a cut
             _log.exception("a Produce stream of %s failed", self._leader.name)
@@ -120,7 +123,8 @@ class Production:
             while self._unanswered_bytes > CREDIT_BYTES:
                 self._answered.clear()
                 await self._answered.wait()
-            await self._outbox.wait_below(CREDIT_BYTES)  # the client has to read, too
+            # A client that does not read its responses must not make the outbox grow.
+            await self._outbox.wait_below(CREDIT_BYTES)
             if isinstance(frame, frames.Batch):
                 fold = self._leader.sequencer.fold
                 if self._channel_authorizer.is_undecided(Right.WRITE, fold, frame.vcid):
@@ -153,7 +157,10 @@ class Production:
     def _reply(
         self, session: int, sequence: int, cost: int, say: Callable[[], frames.ProduceDown]
     ) -> Answer:
-        """The one answer to a batch or Attach, for the line to give: what ``say`` gives, or a refusal."""
+        """Count a batch or Attach as unanswered and return the callback that answers it.
+
+        The callback sends the frame that ``say`` returns, or the refusal that it is called with.
+        """
         self._unanswered += 1
         self._unanswered_bytes += cost + FRAME_BYTES
 
@@ -167,12 +174,15 @@ class Production:
         return answer
 
     def _refuse(self, session: int, sequence: int, refusal: Refusal, cost: int = 0) -> None:
-        """Refuse in order: after the answers to all that came before."""
+        """Queue a refusal behind the responses to all earlier requests."""
         refused = _refused(session, sequence, refusal)
         self._leader.sequencer.after_all(self._reply(session, sequence, cost, lambda: refused))
 
     def _refuse_if_owner(self, session: int, sequence: int, refuse: Refuse, cost: int = 0) -> None:
-        """Refuse by what is *not* in the fold: a replaced owner must not say so [C7]."""
+        """Refuse a request, proving ownership first if the reason is that something is missing.
+
+        A replaced leader has a stale fold and must not report that something does not exist [C7].
+        """
         if not refuse.needs_proof:
             self._refuse(session, sequence, refuse.refusal, cost)
             return
@@ -208,7 +218,7 @@ class Production:
     # --- batches ---
 
     def _batch(self, batch: frames.Batch, cost: int) -> None:
-        """Judge, sequence, fold, submit: one step. The hot path."""
+        """Validate, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
         leader, messages = self._leader, batch.messages
         size = cost - ENTRY_OVERHEAD_BYTES * len(messages)
         session = self._sessions.get(batch.session)
@@ -244,7 +254,8 @@ class Production:
             settings=leader.settings,
         )
         match judged:
-            case Repeat(result=result):  # before its form: what was written once was right
+            # A duplicate gets its first result even if it is malformed now [C4].
+            case Repeat(result=result):
                 leader.counts.repeat()
                 ack = _ack(batch, result)
                 answer = self._reply(batch.session, batch.sequence, cost, lambda: ack)
@@ -280,7 +291,10 @@ class Production:
             leader.timers.wrote(written)
 
     def _ephemeral(self, batch: frames.Batch, cost: int) -> None:
-        """Ticked, shown when all before it is acknowledged, never written."""
+        """Assign a tick to an ephemeral batch and deliver it once earlier batches are durable.
+
+        The batch is never written to the log.
+        """
         leader, sequencer = self._leader, self._leader.sequencer
         if batch.vcid not in sequencer.fold.vchannels:
             refuse = Refuse(refusal=gone(batch.vcid), rests_on=sequencer.fold.next_seq)
@@ -308,7 +322,7 @@ class Production:
         sequencer.after_all(self._reply(batch.session, batch.sequence, cost, show), tick=tick)
 
     def _unpersisted_tick(self, session: int, sequence: int, cost: int = 0) -> int | None:
-        """A tick for something that is not written; None: it was refused."""
+        """Return a tick for something that is not written, or send a refusal and return None."""
         try:
             tick = self._leader.sequencer.unpersisted_tick()
         except WoodpeckerError as error:
@@ -343,7 +357,7 @@ class Production:
             self._grant_anonymous(frame)
 
     def _grant(self, frame: frames.Attach) -> None:
-        """A named producer's next epoch: durable before it is told."""
+        """Grant a named producer its next epoch. The response waits until the grant is durable."""
         sequencer = self._leader.sequencer
         body = grant(sequencer.fold, frame.producer, tick=sequencer.next_tick)
         if isinstance(body, Refuse):
@@ -358,7 +372,7 @@ class Production:
         self._attached(frame.session, granted(sequencer.fold, frame.producer))
 
     def _grant_anonymous(self, frame: frames.Attach) -> None:
-        """A new id, in memory alone: its first batch introduces it."""
+        """Create a producer id in memory only. The producer's first batch records it in the log."""
         tick = self._unpersisted_tick(frame.session, -1)
         if tick is None:
             return
@@ -379,7 +393,9 @@ class Production:
         answer = self._reply(session, -1, 0, lambda: said)
         self._leader.sequencer.after_all(answer, tick=grant_tick if grant_tick >= 0 else None)
         if len(self._sessions) > self._leader.settings.sessions_per_pchannel:
-            self._is_closing = True  # nobody says which ones are over: a new stream has the others
+            # Clients do not report finished sessions. Closing the stream drops them all, and the
+            # client attaches the live ones to a new stream.
+            self._is_closing = True
             self._close_if_answered()
 
     def _keep_alive(self, frame: frames.KeepAlive) -> None:
@@ -433,8 +449,8 @@ def _refused(session: int, sequence: int, refusal: Refusal) -> frames.BatchRefus
 
 
 def _refusal_of(error: WoodpeckerError, sequencer: Sequencer) -> Refusal:
-    """Of a batch that was not taken by the line."""
-    # No room in the queue or on the disk.
+    """Return the refusal for a batch that the sequencer did not accept."""
+    # The sequencer is still running, so the queue or the disk is full.
     if isinstance(error, NotWritten) and sequencer.ended is None:
         return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
     if isinstance(error, InvalidRequest):

@@ -1,4 +1,7 @@
-"""Giving up transactions that nobody keeps alive. ``core/transactions.py`` says when; a record says so."""
+"""Aborts transactions that their producers no longer keep alive.
+
+``Expiry`` decides when a transaction is due. The abort takes effect through a record in the log.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,11 @@ from woodpecker.streaming.core.orders import judge_abort
 from woodpecker.streaming.core.transactions import Expiry
 from woodpecker.streaming.node.sequencer import Sequencer
 
-LEAST_MS, MOST_MS = 100.0, 1000.0  # between two looks while a transaction is open
+LEAST_MS, MOST_MS = 100.0, 1000.0  # bounds of the poll interval while a transaction is open
 
 
 class Timers:
-    """Timers of the open transactions of one owner's life. Nothing runs while none is open."""
+    """Tracks the timeouts of one leader's open transactions. It sleeps while none is open."""
 
     def __init__(self, sequencer: Sequencer, runtime: Runtime, *, max_age_ms: int) -> None:
         self._sequencer = sequencer
@@ -26,7 +29,7 @@ class Timers:
             self._begin(txn, found.keep_alive_ms)
 
     def wrote(self, data: Data) -> None:
-        """A batch of a transaction was sequenced."""
+        """Update the timers after a batch of a transaction was sequenced."""
         self._advance()
         if data.commit or data.abort:
             self.decided()
@@ -36,16 +39,16 @@ class Timers:
             self._expiry.touch(data.txn)
 
     def touch(self, txn: int) -> None:
-        """The producer still wants it."""
+        """Restart a transaction's keep-alive timer."""
         self._advance()
         self._expiry.touch(txn)
 
     def decided(self) -> None:
-        """Some may have been decided: by a commit, a newer epoch, the end of a channel."""
+        """Drop the timers of transactions ended by a verdict, a new epoch or a deleted channel."""
         self._expiry.keep_only(self._sequencer.fold.open)
 
     async def run(self) -> None:
-        """Give up what is due, until cancelled or the line has ended."""
+        """Abort expired transactions until the task is cancelled or the sequencer ends."""
         while self._sequencer.ended is None:
             self._advance()
             for txn, reason in self._expiry.due():
@@ -65,7 +68,8 @@ class Timers:
         try:
             self._sequencer.write_control(body, vcid=self._sequencer.fold.open[txn].vcid)
         except WoodpeckerError:
-            return  # no room, or the end of this life: it stays due
+            # There is no room or the leader has ended. The transaction stays due.
+            return
 
     def _advance(self) -> None:
         self._expiry.advance(self._sequencer.monotonic_us, self._sequencer.oldest_unacked_us)
