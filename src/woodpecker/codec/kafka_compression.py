@@ -1,6 +1,7 @@
-"""What record batches need of libraries: CRC-32C, and codecs by the number in a batch's attributes.
+"""CRC-32C and the compression codecs of Kafka's record batches.
 
-crc32c and cramjam (snappy) come with the extra ``kafka``. What is unpacked is bounded before it is made.
+A codec is selected by its number in a batch's attributes. The libraries crc32c and cramjam (for
+snappy) come with the ``kafka`` extra. Decompression never allocates much more than its size limit.
 """
 
 from __future__ import annotations
@@ -20,9 +21,8 @@ HOW_TO_GET = (
     "Kafka's clients are served with the extra kafka: pip install 'woodpecker-wal[kafka]', "
     "in a clone pip install '.[kafka]'"
 )
-_XERIAL = (
-    b"\x82SNAPPY\x00"  # frames of snappy-java: magic, two versions, then blocks with their length
-)
+# The framing of snappy-java is this magic, two versions, and then blocks with their lengths.
+_XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = 16
 
 
@@ -34,19 +34,24 @@ except ImportError:
 
 
 def is_installed() -> bool:
-    """Whether the extra is here: batches can be checked, and those with snappy be read."""
+    """Return whether the ``kafka`` extra is installed, which checksums and snappy need."""
     return checksums is not None
 
 
 def crc32c(data: bytes | bytearray | memoryview) -> int:
-    """Raises: Corrupt: the extra is not installed."""
+    """Return the CRC-32C of ``data``, or raise Corrupt if the ``kafka`` extra is not installed."""
     if checksums is None:
         raise Corrupt(HOW_TO_GET)
     return checksums.crc32c(data)
 
 
 def decompress(codec: int, data: bytes, max_bytes: int) -> bytes:
-    """Raises: Corrupt: damaged, more than ``max_bytes``, or a codec that is not there."""
+    """Decompress the records of a batch.
+
+    Raises:
+        Corrupt: The data is damaged, unpacks to more than ``max_bytes``, or needs a codec that is
+            unknown or not installed.
+    """
     if codec == 0:
         return data
     if codec >= len(CODECS):
@@ -63,7 +68,7 @@ def decompress(codec: int, data: bytes, max_bytes: int) -> bytes:
 
 
 class _TooLarge(Corrupt):
-    """The data may be intact, but it is more than the caller takes."""
+    """Reports data that may be intact but decompresses to more than the caller accepts."""
 
 
 def _too_large(max_bytes: int) -> Corrupt:
@@ -126,9 +131,9 @@ CODECS: tuple[Callable[[bytes, int], bytes], ...] = (
 
 
 def exceeds(codec: int, data: memoryview, max_bytes: int) -> bool:
-    """Whether the data decompresses to more than ``max_bytes``.
+    """Return whether the data decompresses to more than ``max_bytes``.
 
-    Every produced batch is asked this. The headers of the codec give an upper bound, so only data
+    This runs for every produced batch. The headers of the codec give an upper bound, so only data
     that comes close to the limit, or looks damaged, is decompressed.
     """
     if len(data) * _RATIOS[codec] <= max_bytes:

@@ -1,1 +1,1 @@
-"""Programs that speak Kafka, served from the channels of the streaming service."""
+"""Serves Kafka clients from the channels of the streaming service."""

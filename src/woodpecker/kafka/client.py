@@ -1,4 +1,4 @@
-"""A small client of Kafka's protocol: one question after the other, by the same tables that the server has."""
+"""A small Kafka client that sends one request at a time, using the server's message tables."""
 
 from __future__ import annotations
 
@@ -41,9 +41,12 @@ class Login:
 
 
 def logins_of(key: str, secrets: Sequence[bytes], *, acting_as: str = "") -> list[Login]:
-    """The logins to try: that of a user's ``USER:KEY`` if there is one, else one for each of the cluster's secrets.
+    """Return the logins to try: the user's ``USER:KEY`` if given, else one per cluster secret.
 
-    ``acting_as``: the secrets give only this user's permissions. Raises: InvalidRequest: the key is malformed.
+    With ``acting_as``, the secrets are used and give only that user's permissions.
+
+    Raises:
+        InvalidRequest: The key is malformed.
     """
     if key and not acting_as:
         return [Login(user_pass(key).user, key.strip().rpartition(":")[2].encode())]
@@ -52,9 +55,9 @@ def logins_of(key: str, secrets: Sequence[bytes], *, acting_as: str = "") -> lis
 
 
 class KafkaClient:
-    """One connection to one broker: ``async with KafkaClient(host, port) as broker``.
+    """Holds one connection to one broker: ``async with KafkaClient(host, port) as broker``.
 
-    Raises, everywhere: Unavailable: the broker cannot be reached, does not answer, or hung up.
+    Every method raises Unavailable if the broker is unreachable, does not respond, or disconnects.
     """
 
     def __init__(
@@ -90,7 +93,12 @@ class KafkaClient:
             self._writer.close()
 
     async def log_in(self, login: Login, nonce: str) -> None:
-        """Log in with SCRAM. Raises: InvalidRequest: the broker refuses, and the connection is of no further use."""
+        """Log in with SCRAM.
+
+        Raises:
+            InvalidRequest: The broker rejected the login, and the connection cannot be used any
+                more.
+        """
         if (await self.ask(SaslHandshakeRequest(mechanism=MECHANISM))).error_code:
             raise InvalidRequest(f"the Kafka server at {self.address} does not offer {MECHANISM}")
         start = ClientStart(user=login.user, nonce=nonce)
@@ -110,7 +118,7 @@ class KafkaClient:
         return bytes(answer.auth_bytes).decode(errors="replace")
 
     async def ask(self, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
-        """The answer to a request, in the highest version that we know unless one is given."""
+        """Send a request and return the response. The version defaults to the highest known one."""
         assert self._reader is not None
         assert self._writer is not None
         api = _BY_REQUEST[type(request)]
@@ -138,10 +146,14 @@ async def connect(
     runtime: Runtime,
     tls: ssl.SSLContext | None = None,
 ) -> KafkaClient:
-    """A connection that the broker serves, closed with ``stack``.
+    """Open a connection that the broker will serve, and close it with ``stack``.
 
-    It uses the first login that is accepted, or else none, because an open broker need not know any of them.
-    Raises: Unavailable. InvalidRequest: the broker wants a login and accepts none of these.
+    It uses the first login that is accepted, or else none, because a broker without users need not
+    know any of them.
+
+    Raises:
+        Unavailable: The broker is unreachable or does not respond.
+        InvalidRequest: The broker requires a login and accepts none of these.
     """
     refused = None
     for login in logins:
@@ -153,7 +165,8 @@ async def connect(
         else:
             return client
     client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
-    # Kafka's protocol has no error for a missing login: a broker tells its versions, and then hangs up.
+    # Kafka's protocol has no error for a missing login. A broker answers ApiVersions and then
+    # closes the connection at the next request.
     await client.ask(ApiVersionsRequest())
     try:
         await client.ask(MetadataRequest(topics=[]))

@@ -1,12 +1,4 @@
-"""One client's connection: frames from bytes, answers in the order of their requests, bounded memory.
-
-Requests begin one after the other, in their order. An answer that only waits for the disk is ``Later``, so a
-producer may have many under way. All answers that are ready in a turn of the loop leave in one write; a lone
-one leaves at once.
-
-A producer with acks=0 may leave as soon as it has sent its batches. Those that have not begun by
-then, for example because of a quota, are still written.
-"""
+"""The connection of one Kafka client: framing, the order of responses, and backpressure."""
 
 from __future__ import annotations
 
@@ -31,58 +23,68 @@ from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.runtime.runtime import Runtime
 
 FRAME_MAX_BYTES = 32 << 20
-HELD_MAX_BYTES = 48 << 20  # of requests without an answer; then nothing more is read
+# Reading pauses while unanswered requests exceed this size or HELD_MAX_COUNT.
+HELD_MAX_BYTES = 48 << 20
 HELD_MAX_COUNT = 1000
-ORPHANED_MAX_BYTES = 256 << 20  # of batches with acks=0, from all clients that have left
-FIRST_REQUEST_S = (
-    30.0  # who has asked for nothing by then goes, so that silent ones keep nobody out
-)
-UNREAD_MS = 30_000  # an answer that its client does not read holds memory for so long
+# This limits the waiting batches with acks=0 of all disconnected clients together.
+ORPHANED_MAX_BYTES = 256 << 20
+# A client that sends no request within this time is dropped, so that it keeps nobody out.
+FIRST_REQUEST_S = 30.0
+# A client that reads nothing for this long is disconnected, because its responses hold memory.
+UNREAD_MS = 30_000
 BUFFER_BYTES = 256 << 10  # shared by all connections
-KEPT_BYTES = 64 << 10  # at least, for a frame that is not whole
+KEPT_BYTES = 64 << 10  # the smallest buffer for an incomplete frame
 GROWTH = 4
 
 _log = logging.getLogger("woodpecker.kafka")
 
 
 class Later(Struct, frozen=True):
-    """The request has begun; ``answer`` gives its answer once all of ``waits`` are done."""
+    """Defers a response: ``answer`` builds it once all of ``waits`` are done."""
 
     waits: Iterator[Outcome | asyncio.Task[Any]]
     answer: Callable[[], object]
 
 
 class Last(Struct, frozen=True):
-    """This answer, and the connection ends."""
+    """Wraps a response after which the connection is closed."""
 
     answer: object
 
 
 class Silence:
-    """No answer: the client wants none."""
+    """Stands in for the response to a request that gets none, such as Produce with acks=0."""
 
 
 class HangUp(Exception):
-    """There is no answer that this client would understand; the connection ends."""
+    """Closes the connection, because no response would tell the client what is wrong."""
 
 
 Answer = Callable[[Request], Awaitable[object]]
 
 
 class _Slot(Struct, eq=False):
-    """Place of an answer in the order. ``parts`` None: not there yet."""
+    """Holds a response's place in the send order. ``parts`` is None until it is ready."""
 
     size: int
     parts: list[Part] | None = None
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
-    """See the module.
+    """Reads one client's requests and sends the responses in the same order, in bounded memory.
+
+    Requests start one after the other. A handler that only waits for the log returns ``Later``, so
+    a producer can have many requests in flight. All responses that become ready in one turn of the
+    event loop are sent in one write. If no other request is pending, a response is sent at once.
+
+    A producer with acks=0 may disconnect as soon as it has sent its batches. Those that have not
+    started by then, for example because of a quota, are still written.
 
     Args:
-        answer_for: a session: what gives the body of an answer, ``Later`` or ``Silence``.
-        received: where all connections of a loop receive. Only what is no whole frame yet is kept apart, so idle
-            clients cost no memory.
+        answer_for: Builds the request handler for a session. The handler returns the body of a
+            response, ``Later``, ``Last`` or ``Silence``.
+        received: The receive buffer that all connections of an event loop share. Only an incomplete
+            frame is copied out of it, so idle clients need no buffer of their own.
     """
 
     def __init__(
@@ -108,13 +110,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_reading = True
         self._is_last = False
         self._is_lost = False
-        self._is_dismissed = False  # it was the server that ended the connection
+        self._is_dismissed = False  # the server closed the connection, not the client
         self._more = asyncio.Event()
         self._writable = asyncio.Event()
         self._worker: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport | None = None
 
-    # --- what the loop tells ---
+    # --- asyncio callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -126,7 +128,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             value for part in subject for key, value in part if key == "commonName"
         )
         if hasattr(socket, "TCP_USER_TIMEOUT"):
-            with suppress(OSError):  # the client has gone already
+            with suppress(OSError):  # the client has already disconnected
                 sock = transport.get_extra_info("socket")
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREAD_MS)
         self._writable.set()
@@ -145,7 +147,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._start_worker()
 
     def _may_stay(self) -> bool:
-        """Whether there is memory for the batches of one more client that has left."""
+        """Return whether there is memory for the batches of one more disconnected client."""
         if sum(one.orphaned_bytes for one in self._connections) <= ORPHANED_MAX_BYTES:
             return True
         _log.warning(
@@ -157,7 +159,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def orphaned_bytes(self) -> int:
-        """What it still holds although its client has left."""
+        """The size of the requests that are still held after the client has disconnected."""
         return self._held if self._is_lost else 0
 
     def _start_worker(self) -> None:
@@ -169,10 +171,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _leave(self) -> None:
         self._connections.discard(self)
         if self._worker is not None:
-            self._worker.cancel()  # answers that wait for the disk end by themselves
+            # Responses that wait for the log finish by themselves.
+            self._worker.cancel()
 
     def pause_writing(self) -> None:
-        """The client does not read: nothing more is begun for it."""
+        """Start no further requests while the client is not reading its responses."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
@@ -182,7 +185,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return memoryview(self._buffer)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take all whole frames out of the buffer."""
+        """Parse and queue every complete frame in the buffer."""
         self._filled += nbytes
         try:
             begin = self._skip(0)
@@ -210,7 +213,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return int(size) + SIZE.size
 
     def _skip(self, begin: int) -> int:
-        """Pass the bytes of an oversized request, if one is arriving. Returns: where they end."""
+        """Consume the bytes of an oversized request, if one is arriving. Return where they end."""
         if self._oversized is None:
             return begin
         end = begin + self._oversized.feed(memoryview(self._buffer)[begin : self._filled])
@@ -240,7 +243,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._held > HELD_MAX_BYTES or waiting > HELD_MAX_COUNT
 
     def _make_room(self, begin: int) -> None:
-        """Keep what is not a whole frame yet; a large one gets room as its bytes come, not as it says."""
+        """Keep the bytes of an incomplete frame in a private buffer.
+
+        The buffer grows as bytes arrive, so that a client cannot reserve memory just by announcing
+        a large frame.
+        """
         rest = self._filled - begin
         if not rest:
             self._buffer = self._received
@@ -251,7 +258,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._buffer[:rest] = kept
         self._filled = rest
 
-    # --- answering ---
+    # --- responding ---
 
     async def _work(self) -> None:
         try:
@@ -282,13 +289,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     self._finish(slot, request, answer)
                 else:
                     self._fill(slot, request, answer)
-                    # Others get their turn, and a client that does not read is noticed.
+                    # Yield, so that other connections run and a client that does not read is
+                    # noticed.
                     await self._runtime.sleep_ms(0)
         except HangUp as error:
             self._hang_up(error)
 
     def _finish(self, slot: _Slot, request: Request, later: Later, _: object = None) -> None:
-        """By callbacks: a task for each request would cost more than reading the request does."""
+        """Fill the slot once all waits are done.
+
+        This uses callbacks, because a task for each request would cost more than parsing it.
+        """
         for future in later.waits:
             if not future.done():
                 future.add_done_callback(partial(self._finish, slot, request, later))
@@ -297,9 +308,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._fill(slot, request, later.answer())
         except HangUp as error:
             self._hang_up(error)
-        except asyncio.CancelledError:  # the process ends
+        except asyncio.CancelledError:  # the process is shutting down
             self.close()
-        except Exception as bug:  # noqa: BLE001  it costs this connection
+        except Exception as bug:  # noqa: BLE001  a bug closes only this connection
             self._fail(bug)
 
     def _fill(self, slot: _Slot, request: Request, body: object) -> None:
@@ -311,19 +322,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
             slot.parts = [] if isinstance(body, Silence) else write_response(request, body)
         if self._is_flushing:
             return
-        if len(self._slots) == 1 and not self._requests:  # no other answer could go with it
+        # No other response could share the write, so there is no reason to wait.
+        if len(self._slots) == 1 and not self._requests:
             self._flush()
         else:
             self._is_flushing = True
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Send all answers whose turn it is."""
+        """Send the responses that are ready, up to the first one that is not."""
         self._is_flushing = False
         parts: list[Part] = []
         while self._slots and self._slots[0].parts is not None:
             slot = self._slots.popleft()
-            # An empty last part makes asyncio of Python 3.12 and 3.13 spin for ever (gh-155888).
+            # An empty last part makes asyncio in Python 3.12 and 3.13 spin forever (gh-155888).
             parts += filter(None, slot.parts or ())
             self._held -= slot.size
         if self._transport is None or self._transport.is_closing():
@@ -336,20 +348,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._is_reading = True
             self._transport.resume_reading()
 
-    # --- ends ---
+    # --- closing ---
 
     def _hang_up(self, error: Exception) -> None:
         _log.warning("Kafka client %s at %s: %s", self.session.client, self.session.host, error)
         self.close()
 
     def close(self) -> None:
-        """End it; what is on its way to the client still goes."""
+        """Close the connection after sending what has already been written to it."""
         self._dismiss()
         if self._transport is not None:
             self._transport.close()
 
     def abort(self) -> None:
-        """End it at once."""
+        """Close the connection at once and discard unsent data."""
         self._dismiss()
         if self._transport is not None:
             self._transport.abort()

@@ -1,4 +1,4 @@
-"""What the answers to requests are made with: the log's ports, who the brokers are, and a few settings."""
+"""The context that request handlers get, and the interface through which they find brokers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from woodpecker.streaming.auth.authorizer import Authorizer
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerAddress:
-    """One broker as clients of one listener reach it. ``number``: its id, for ever."""
+    """Says where the clients of one listener reach a broker. ``number`` is its permanent id."""
 
     number: int
     node: str
@@ -27,24 +27,24 @@ class BrokerAddress:
 
 
 class Brokers(Protocol):
-    """The members that speak Kafka."""
+    """Lists the members of the cluster that act as Kafka brokers."""
 
     @property
     def cluster_id(self) -> str:
-        """The same for all of them, for ever."""
+        """The cluster id, which is the same on every broker and never changes."""
 
     def all(self, listener: str) -> Sequence[BrokerAddress]:
-        """Those that are there now, with their addresses under that name of a listener, lowest number first."""
+        """Return the live brokers with their addresses for that listener, ordered by id."""
 
     async def answers(self, node: str) -> bool:
-        """Whether a member that leads something can be reached at this moment."""
+        """Return whether a node that leads a partition or a group is reachable right now."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestContext:
-    """See the module; of one connection.
+    """Gives handlers the session of one connection, the back end's ports and a few settings.
 
-    ``auto_create``: topics make themselves when a client asks for them.
+    With ``auto_create``, a missing topic is created when a client asks for it.
     """
 
     session: Session
@@ -59,5 +59,5 @@ class RequestContext:
     limit_log: LimitLog = field(default_factory=LimitLog)
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
-        """Tell the operator why this client's request about a topic was refused."""
+        """Log for the operator why this client's request about a topic was refused."""
         self.limit_log.write(self.runtime.monotonic_ms(), self.session, topic, error, reason)

@@ -1,4 +1,4 @@
-"""Runs the groups whose home this member leads: events in order, timers, and durable generations first."""
+"""The group coordinator, which runs the rules of ``groups/rules.py`` for each consumer group."""
 
 from __future__ import annotations
 
@@ -45,7 +45,11 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 class RunningGroup:
-    """One group, as long as this member leads its home. Its task ends when nobody is in it."""
+    """Feeds one group's events and timers to the rules in order, while this member leads its log.
+
+    A generation is durable before any client hears of it (C6). The task ends when the group is
+    idle.
+    """
 
     def __init__(self, name: str, log: GroupLog, runtime: Runtime, first_wait_ms: int) -> None:
         self.name = name
@@ -66,7 +70,11 @@ class RunningGroup:
             self._wake()
 
     async def ask(self, make: Callable[[int], Join | Sync | Beat | Leave]) -> object:
-        """The answer to an event made for a call. Raises: Refused: this member does not lead it any more."""
+        """Queue the event that ``make`` builds from a call number, and return its reply.
+
+        Raises:
+            Refused: This member no longer coordinates the group, or its log refused a record.
+        """
         if self._ended is not None:
             raise self._ended
         call = next(self._numbers)
@@ -80,16 +88,16 @@ class RunningGroup:
 
     @property
     def is_idle(self) -> bool:
-        """Nobody is in it, and nobody is coming."""
+        """Whether the group has neither queued events nor a running timer."""
         return not self._events and next_ms(self.group) is None
 
     @property
     def has_failed(self) -> bool:
-        """Its log refused a record, so what is in memory is not what is durable."""
+        """Whether the log refused a record, so that the state in memory is not the durable one."""
         return self._ended is not None and self._ended.reason is not Error.NOT_LEADER_OR_FOLLOWER
 
     def end(self, refused: Refused) -> None:
-        """Its home has another leader, or has refused a record."""
+        """Stop and fail all waiting calls: the log has a new leader or refused a record."""
         self._ended = refused
         if self._task is not None:
             self._task.cancel()
@@ -112,7 +120,7 @@ class RunningGroup:
                 _log.error("group %r starts again from its last record: %s", self.name, refused)
 
     async def _next(self) -> Event:
-        """The next event, or a tick when the group's time has come."""
+        """Return the next event, or a tick when the group's next deadline has come."""
         if not self._events:
             self._more.clear()
             due_ms = next_ms(self.group)
@@ -140,14 +148,14 @@ class RunningGroup:
             self._limits_logged.add(error)
             _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
         if error in UNPROVEN:
-            # A replaced owner does not know whom its successor let in.
+            # A replaced leader does not know which members its successor has admitted (C7).
             await self._surely(self.log.prove)
         future = self._calls.get(call)
         if future is not None and not future.done():
             future.set_result(answer)
 
     async def _surely(self, act: Callable[[], Awaitable[None]]) -> None:
-        """Do it again until it is done. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Retry ``act`` until it succeeds. Raise Refused for errors that a retry cannot fix."""
         backoff = Backoff(self._runtime)
         while True:
             try:
@@ -161,7 +169,7 @@ class RunningGroup:
 
 
 class Coordinator:
-    """All groups of this member. ``start``, then ``close``."""
+    """Runs all consumer groups that this member coordinates. Call ``start``, then ``close``."""
 
     def __init__(
         self, runtime: Runtime, groups: Groups, *, first_wait_ms: int = FIRST_WAIT_MS
@@ -175,11 +183,11 @@ class Coordinator:
         self._unwatch: Callable[[], None] = lambda: None
 
     def start(self) -> None:
-        """Take up the groups of all homes, now and later."""
+        """Load the groups of every group log that this member leads, now and later."""
         self._unwatch = self._groups.watch(self._take_up)
 
     async def close(self) -> None:
-        """Nobody is answered any more."""
+        """Stop all groups and fail their waiting requests."""
         self._unwatch()
         for task in self._tasks:
             task.cancel()
@@ -187,7 +195,7 @@ class Coordinator:
             self._end(home)
 
     def find(self, name: str) -> RunningGroup:
-        """Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group, loading it if needed. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
         home = self._groups.log_of(name)
         running = self._homes.setdefault(home, {})
         if name not in running or running[name].has_failed:
@@ -196,20 +204,20 @@ class Coordinator:
         return running[name]
 
     def _sweep(self, running: dict[str, RunningGroup]) -> None:
-        """Names that were only asked for leave nothing behind."""
+        """Drop idle groups now and then, so that names that were only looked up use no memory."""
         if len(running) >= self._sweep_at:
             for name in [name for name, one in running.items() if one.is_idle]:
                 del running[name]
             self._sweep_at = max(SWEEP_COUNT, 2 * len(running))
 
     def all(self) -> Iterator[tuple[str, RunningGroup | None, GroupLog]]:
-        """Every group at home here: its name, and how it runs, if it was needed yet."""
+        """Yield the name, the running group (None until needed) and the log of each local group."""
         for home, running in self._homes.items():
             for name in sorted({*home.groups, *running}):
                 yield name, running.get(name), home
 
     def forget(self, name: str) -> None:
-        """It was deleted."""
+        """Drop a deleted group from memory."""
         for running in self._homes.values():
             running.pop(name, None)
 

@@ -1,4 +1,4 @@
-"""Which function answers which request."""
+"""Routes each Kafka request to its handler, once the client has logged in."""
 
 from __future__ import annotations
 
@@ -57,7 +57,11 @@ _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest
 
 
 async def answer(context: RequestContext, request: Request) -> object:
-    """The body of the answer, ``Later`` or ``Silence``. Raises: HangUp."""
+    """Handle a request and return the response body, ``Later``, ``Last`` or ``Silence``.
+
+    Raises:
+        HangUp: The connection must be closed, for example because the client has not logged in.
+    """
     if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
         return versions_offered(request)
     if (

@@ -1,4 +1,4 @@
-"""Consumer groups as an administrator sees them: asked over Kafka's protocol, of any broker that speaks it."""
+"""Administers consumer groups over Kafka's protocol, so it works with any Kafka broker."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 
 EARLIEST, LATEST = -2, -1
-LOOK_BYTES = 1  # a whole batch comes, however large it is
+LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 DEAD = "Dead"
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
@@ -48,11 +48,11 @@ Place = tuple[str, int]  # topic, partition
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """How far a group is in one partition.
+    """Describes a group's committed offset and lag in one partition.
 
     Attributes:
-        messages: between the committed offset and the end.
-        seconds: age of the first of them; None: there is none, or it cannot be read.
+        messages: The number of messages between the committed offset and the end.
+        seconds: The age of the first of them, or None if there is none or it cannot be read.
     """
 
     topic: str
@@ -65,7 +65,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupFacts:
-    """One group. ``state`` as Kafka names them; ``clients``: "id at host" of each member."""
+    """Describes one group. ``state`` is Kafka's name; ``clients`` has "id at host" per member."""
 
     group: str
     state: str
@@ -75,23 +75,25 @@ class GroupFacts:
 
     @property
     def messages(self) -> int:
-        """In all partitions."""
+        """The lag in messages, summed over all partitions."""
         return sum(one.messages for one in self.partitions)
 
     @property
     def seconds(self) -> float | None:
-        """Of the partition that is furthest behind."""
+        """The lag in seconds of the partition that is furthest behind."""
         return max(
             (one.seconds for one in self.partitions if one.seconds is not None), default=None
         )
 
 
 class GroupAdmin:
-    """See the module; use it in ``async with``. Raises, everywhere: Unavailable.
+    """Lists, describes, resets and deletes consumer groups. Use it in ``async with``.
+
+    Every method can raise Unavailable.
 
     Args:
-        brokers: addresses of which one is enough.
-        logins: tried in order at each broker.
+        brokers: Bootstrap addresses, of which one must be reachable.
+        logins: The logins to try, in order, at each broker.
     """
 
     def __init__(
@@ -110,7 +112,7 @@ class GroupAdmin:
         self._clients: dict[Address, KafkaClient] = {}
 
     async def __aenter__(self) -> Self:
-        """Find all brokers. Raises: InvalidRequest: no login is accepted."""
+        """Discover all brokers. Raise InvalidRequest if no login is accepted."""
         try:
             await self._find_brokers()
         except BaseException:
@@ -138,7 +140,7 @@ class GroupAdmin:
         await self._stack.aclose()
 
     async def all(self) -> Sequence[GroupFacts]:
-        """All groups, by name."""
+        """Describe all groups, ordered by name."""
         names: set[str] = set()
         for broker in self._brokers:
             listed = await self._ask(broker, ListGroupsRequest())
@@ -147,11 +149,11 @@ class GroupAdmin:
         return [await self.describe(name) for name in sorted(names)]
 
     async def exists(self, group: str) -> bool:
-        """Whether it has members or offsets."""
+        """Return whether the group has members or committed offsets."""
         return (await self._look_at(await self._home(group), group)).group_state != DEAD
 
     async def describe(self, group: str) -> GroupFacts:
-        """One group. Raises: NotFound."""
+        """Describe one group. Raises: NotFound."""
         home = await self._home(group)
         found = await self._look_at(home, group)
         if found.group_state == DEAD:
@@ -167,9 +169,13 @@ class GroupAdmin:
     async def reset(
         self, group: str, topic: str, time: int | None, offset: int | None, partition: int | None
     ) -> dict[Place, int]:
-        """Let a group without members go on from an offset, or from a time (ms, EARLIEST, LATEST).
+        """Move a group to an offset or a time, and return the new offsets by topic and partition.
 
-        Returns: the offsets, by topic and partition. Raises: as ``places``; Conflict: it has members.
+        ``time`` is in milliseconds, or EARLIEST or LATEST.
+
+        Raises:
+            Conflict: The group has members.
+            NotFound, OutOfRange: As in ``places``.
         """
         wanted = await self.places(topic, time, offset, partition)
         await self._commit(group, topic, wanted)
@@ -178,9 +184,13 @@ class GroupAdmin:
     async def places(
         self, topic: str, time: int | None, offset: int | None, partition: int | None = None
     ) -> dict[Place, int]:
-        """The offsets that ``reset`` would commit; a partition that is shorter than ``offset`` gets its end.
+        """Return the offsets that ``reset`` would commit.
 
-        Raises: NotFound; OutOfRange: the offset lies beyond the end of every partition.
+        A partition that ends before ``offset`` gets its end.
+
+        Raises:
+            NotFound: The topic or partition does not exist.
+            OutOfRange: The offset lies beyond the end of every partition.
         """
         places = [place for place in await self._leaders([topic]) if partition in (None, place[1])]
         if not places:
@@ -199,12 +209,12 @@ class GroupAdmin:
         return {place: ends[place] if at < 0 else at for place, at in found.items()}
 
     async def delete(self, group: str) -> None:
-        """Delete it with its offsets. Raises: NotFound; Conflict: it has members."""
+        """Delete a group with its offsets. Raises: NotFound, or Conflict if it has members."""
         home = await self._home(group)
         (result,) = (await self._ask(home, DeleteGroupsRequest(groups_names=[group]))).results
         _check(result.error_code, group)
 
-    # --- inside ---
+    # --- internals ---
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:
         found: DescribedGroup
@@ -268,7 +278,7 @@ class GroupAdmin:
         return progress
 
     async def _leaders(self, topics: Sequence[str] | set[str]) -> dict[Place, Address]:
-        """Of each partition that has one now."""
+        """Return the leader's address for each partition that has a leader at the moment."""
         names = [MetadataTopic(name=topic) for topic in sorted(topics)]
         request = MetadataRequest(topics=names, allow_auto_topic_creation=False)
         answer = await self._ask(self._brokers[0], request)
@@ -283,7 +293,7 @@ class GroupAdmin:
     async def _offsets(
         self, places: Sequence[Place] | dict[Place, int], time: int
     ) -> dict[Place, int]:
-        """The first offset of that time or later; -1: none."""
+        """Return each partition's first offset at or after ``time``, or -1 if there is none."""
         leaders = await self._leaders({topic for topic, _ in places})
         asked: dict[Address, dict[str, list[ListOffsetsPartition]]] = defaultdict(
             lambda: defaultdict(list)
@@ -302,7 +312,7 @@ class GroupAdmin:
         return found
 
     async def _age_s(self, leader: Address, place: Place, offset: int) -> float | None:
-        """Of the message at ``offset``."""
+        """Return the age of the message at ``offset``, or None if it cannot be read."""
         topic, index = place
         asked = FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=LOOK_BYTES)
         request = FetchRequest(
@@ -323,7 +333,7 @@ class GroupAdmin:
 
 
 def _instead_of(offset: int) -> str:
-    """What to type instead. A number far beyond the end was often meant as a time."""
+    """Suggest what to type instead. A number far beyond the end was often meant as a time."""
     for time_ms in (offset, offset * 1000):
         if time_ms in CENTURY_MS:
             moment = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
@@ -336,7 +346,7 @@ def _missing(group: str) -> NotFound:
 
 
 def _check(code: int, what: str) -> None:
-    """Raises: NotFound, Conflict, InvalidRequest, Unavailable."""
+    """Raise NotFound, Conflict, InvalidRequest or Unavailable for a Kafka error code."""
     if code == Error.NONE:
         return
     if code == Error.GROUP_ID_NOT_FOUND:

@@ -9,7 +9,7 @@ from woodpecker.kafka.wire.errors import Error
 
 WINDOW_MS = 60_000
 LINES_PER_WINDOW = 100
-# Other errors are a normal part of the protocol, or are in the audit trail.
+# Other errors are a normal part of the protocol, or are in the audit log.
 LOGGED = frozenset(
     {
         Error.CORRUPT_MESSAGE,

@@ -49,7 +49,7 @@ _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 
 
 def is_name(name: str) -> bool:
-    """Whether it is valid both as the name of a Kafka topic and of a channel."""
+    """Return whether the name is valid both for a Kafka topic and for a channel."""
     return len(name) <= MAX_NAME_CHARS and _NAME.fullmatch(name) is not None
 
 
@@ -97,12 +97,12 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionInfo:
-    """One partition as metadata shows it.
+    """Describes one partition for a Metadata response.
 
     Attributes:
-        vcid: number of its channel, never used again; committed offsets are by it.
-        leader: name of the node that owns its log; "": nobody now.
-        leader_epoch: grows with every change of leader, also when the topic is deleted and made again.
+        vcid: The number of its channel, which is never reused. Committed offsets are keyed by it.
+        leader: The name of the node that leads its log, or "" if none does at the moment.
+        leader_epoch: Grows with each change of leader, and when the topic is deleted and recreated.
     """
 
     index: int
@@ -113,11 +113,11 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topic:
-    """One topic.
+    """Describes one topic.
 
     Attributes:
-        settings: those that were given, by Kafka's names (``retention.ms``).
-        active: the names of those that were activated (``topic_settings.NEED_ACTIVATION``).
+        settings: The settings that were given explicitly, by Kafka's names (``retention.ms``).
+        active: The names of those that were activated (``topic_settings.NEED_ACTIVATION``).
     """
 
     name: str
@@ -127,37 +127,43 @@ class Topic:
 
 
 class Topics(Protocol):
-    """Topics of the whole service, whoever leads them.
+    """Finds and manages the topics of the whole service, whichever node leads them.
 
-    All raise Refused: LEADER_NOT_AVAILABLE, REQUEST_TIMED_OUT.
+    Every method can raise Refused with LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT.
     """
 
     async def list(self) -> Sequence[Topic]:
-        """All that Kafka can name, by name."""
+        """Return all topics whose names are valid in Kafka, ordered by name."""
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
-        """Those of them that exist, by their records, not by a cache."""
+        """Return the named topics that exist, according to stored metadata and not to a cache."""
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
-        """Make it; when this returns, all partitions have a leader that serves them.
+        """Create a topic, and return once all of its partitions have a leader that serves them.
 
-        Settings that are not known are kept and shown. Raises: Refused: TOPIC_ALREADY_EXISTS,
-        INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS, INVALID_CONFIG.
+        Unknown settings are stored and shown.
+
+        Raises:
+            Refused: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS or
+                INVALID_CONFIG.
         """
 
     async def delete(self, name: str) -> None:
-        """Delete it with all partitions. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Delete a topic with all its partitions. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        """So many partitions from now on.
+        """Raise the number of a topic's partitions to ``partitions``.
 
-        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS: fewer, or a name is taken.
+        Raises:
+            Refused: UNKNOWN_TOPIC_OR_PARTITION, or INVALID_PARTITIONS if the number would fall or
+                the name of a new partition's channel is taken.
         """
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        """Change settings; None: back to the default.
+        """Change settings of a topic. A value of None restores the default.
 
-        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_CONFIG.
+        Raises:
+            Refused: UNKNOWN_TOPIC_OR_PARTITION or INVALID_CONFIG.
         """
 
 
@@ -166,10 +172,10 @@ class Topics(Protocol):
 
 @dataclass(slots=True)
 class Connection:
-    """What is remembered for one connection, so that its producers keep their order. Make one for each.
+    """Keeps the batches of one connection's producers in order. Create one for each connection.
 
-    ``refused``: by (vcid, producer id), the (epoch, sequence) of the first batch that was refused for the
-    moment: later ones are refused, too, until it comes again or a new epoch begins.
+    ``refused`` maps (vcid, producer id) to the (epoch, sequence) of the first batch that got a
+    retriable error. Later batches are refused too, until it is retried or a new epoch begins.
     """
 
     refused: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
@@ -177,11 +183,12 @@ class Connection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BatchRules:
-    """What the settings of a topic demand of produced batches.
+    """Holds what the settings of a topic demand of produced batches.
 
     Attributes:
-        has_append_time: records get the time of their arrival instead of their producer's.
-        after_max_ms, before_max_ms: how far a record's time may be from our clock; None: any.
+        has_append_time: Records get the time of their arrival instead of their producer's.
+        after_max_ms, before_max_ms: How far a record's time may be ahead of or behind the broker's
+            clock. None means no limit.
     """
 
     max_bytes: int = BATCH_MAX_BYTES
@@ -191,14 +198,14 @@ class BatchRules:
 
 
 class NewBatch(Struct, frozen=True, kw_only=True):
-    """One record batch (magic 2), checked by ``codec/kafka_records.py``.
+    """Holds a produced record batch (magic 2) that ``codec/kafka_records.py`` has validated.
 
     Attributes:
-        data: all of it, as it was sent, compressed or not; up to 16 MiB.
-        count: records in it.
-        newest_ms: newest create time in it, at least that of its first record.
-        producer_id: -1: not idempotent; then epoch and sequence mean nothing.
-        sequence: of its first record.
+        data: The whole batch as it was sent, compressed or not, up to 16 MiB.
+        count: The number of records.
+        newest_ms: The newest create time, which is at least that of the first record.
+        producer_id: -1 if the producer is not idempotent. Epoch and sequence then mean nothing.
+        sequence: The sequence number of the first record.
     """
 
     data: bytes
@@ -210,10 +217,10 @@ class NewBatch(Struct, frozen=True, kw_only=True):
 
 
 class StoredBatch(Struct, frozen=True, kw_only=True):
-    """One record batch as consumers get it.
+    """Holds a record batch for a Fetch response.
 
-    Set its first 8 bytes (base offset) and bytes 12 to 16 (leader epoch) when it is sent: ``data`` has those of
-    the producer. Native messages come as uncompressed batches, with all set.
+    ``data`` still has the producer's base offset (bytes 0 to 8) and leader epoch (bytes 12 to 16),
+    so the sender must set both. Native messages come as uncompressed batches with both already set.
     """
 
     base_offset: int
@@ -223,12 +230,13 @@ class StoredBatch(Struct, frozen=True, kw_only=True):
 
 
 class Fetched(Struct, frozen=True, kw_only=True):
-    """What a fetch found.
+    """Holds the result of fetching from one partition.
 
     Attributes:
-        batches: whole ones, in order; the first one holds the offset asked for, if there is any.
-        start: log start offset.
-        end: high watermark, and last stable offset: the end of what is acknowledged.
+        batches: Whole batches in order. The first one, if any, holds the requested offset.
+        start: The log start offset.
+        end: The offset after the last acknowledged record. It is both the high watermark and the
+            last stable offset.
     """
 
     batches: Sequence[StoredBatch]
@@ -238,7 +246,7 @@ class Fetched(Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimedOffset:
-    """A record found by time."""
+    """Identifies a record that was found by its timestamp."""
 
     offset: int
     time_ms: int
@@ -246,24 +254,25 @@ class TimedOffset:
 
 
 class Outcome(Protocol):
-    """The future of a batch: its base offset, or Refused."""
+    """The future of a produced batch. It resolves to the base offset or raises Refused."""
 
     def __await__(self) -> Generator[Any, None, int]: ...
 
     def done(self) -> bool:
-        """Whether it is there."""
+        """Return whether the outcome is known."""
 
     def result(self) -> int:
-        """The offset, once it is there. Raises: Refused."""
+        """Return the base offset once the outcome is known. Raises: Refused."""
 
     def add_done_callback(self, told: Callable[[Any], object], /) -> None:
-        """Call ``told`` when it is there."""
+        """Call ``told`` when the outcome is known."""
 
 
 class Partition(Protocol):
-    """A partition that this member leads, under one leader epoch.
+    """Writes and reads a partition that this member leads, during one leader epoch.
 
-    All raise Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, UNKNOWN_TOPIC_OR_PARTITION.
+    Requests can raise Refused with NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or
+    UNKNOWN_TOPIC_OR_PARTITION.
     """
 
     vcid: int
@@ -272,62 +281,76 @@ class Partition(Protocol):
 
     @property
     def end(self) -> int:
-        """The end of what is acknowledged, without a proof that nobody else leads: for lag and metrics."""
+        """The high watermark without a proof of ownership, which is enough for lag and metrics."""
 
     def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
-        """Write a batch; its base offset, once it is durable. A repeat gets the offset of the first time.
+        """Append a batch. The outcome is its base offset, once the batch is durable.
 
-        Batches are written in the order of the calls; nothing is awaited before this returns. An unanswered call
-        holds the batch in memory: bound them for each connection.
-        Raises, when awaited: Refused: OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH,
-        INVALID_TIMESTAMP, MESSAGE_TOO_LARGE, REQUEST_TIMED_OUT.
+        A duplicate gets the offset of the original (C4). Batches are written in the order of the
+        calls, and nothing is awaited before this returns. Each unresolved call holds its batch in
+        memory, so the caller must limit them for each connection.
+
+        Raises:
+            Refused: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
+                INVALID_PRODUCER_EPOCH, INVALID_TIMESTAMP, MESSAGE_TOO_LARGE or REQUEST_TIMED_OUT.
         """
 
     def throttle_ms(self) -> int:
-        """How long quotas want the next batch to wait.
+        """Return how long the next batch must wait because of quotas.
 
         ``produce`` never refuses a batch because of a rate quota. Producers that are not idempotent
         would send it again out of order, or not at all, so the caller waits instead.
         """
 
     async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:
-        """Batches from the one that holds ``offset`` on: at least one if there is any, else up to ``max_bytes``.
+        """Return up to ``max_bytes`` of batches, starting with the one that holds ``offset``.
 
-        At the end it returns at once, with nothing. ``wait_ms`` bounds the time in which older data is looked for
-        in the log: if it is over, nothing is returned, and the next fetch goes on where this one was.
-        Raises: Refused: OFFSET_OUT_OF_RANGE, CORRUPT_MESSAGE.
+        The first batch is returned even if it is larger. At the end of the partition the result is
+        empty and comes at once. ``wait_ms`` only limits the search for older data in the log. If it
+        runs out, the result is empty and the next fetch resumes the search.
+
+        Raises:
+            Refused: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
         """
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_more`` whenever there is more to fetch, or this leader has ended. Returns: how to stop that."""
+        """Call ``on_more`` whenever there is more to fetch, and when the leader's term ends.
+
+        Return a function that stops the calls.
+        """
 
     async def start_offset(self) -> int:
-        """Log start: the first offset kept."""
+        """Return the log start offset, which is the first offset that is retained."""
 
     async def end_offset(self) -> int:
-        """The end, proven: nobody has acknowledged more."""
+        """Return the high watermark after proving that no newer leader has passed it (C30)."""
 
     async def find_time(self, time_ms: int) -> TimedOffset | None:
-        """The first kept record with that create time or a later one.
+        """Return the first retained record whose create time is ``time_ms`` or later.
 
-        Raises: Refused: CORRUPT_MESSAGE.
+        Raises:
+            Refused: CORRUPT_MESSAGE.
         """
 
     async def delete_records(self, before: int) -> int:
-        """Nothing below that offset is shown any more; -1: below the end. Returns: the log start then.
+        """Hide all records below ``before`` and return the new log start offset.
 
-        Raises: Refused: OFFSET_OUT_OF_RANGE.
+        A value of -1 stands for the high watermark.
+
+        Raises:
+            Refused: OFFSET_OUT_OF_RANGE.
         """
 
 
 class Partitions(Protocol):
-    """Partitions led by this member."""
+    """Looks up the partitions that this member leads."""
 
     async def open(self, topic: str, index: int) -> Partition:
-        """The partition, if this member leads it. Cheap: what is known is answered without a wait.
+        """Return the partition if this member leads it. A known one is returned without waiting.
 
-        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION: the record says so. NOT_LEADER_OR_FOLLOWER,
-        LEADER_NOT_AVAILABLE.
+        Raises:
+            Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, or UNKNOWN_TOPIC_OR_PARTITION if
+                the stored metadata has no such partition.
         """
 
 
@@ -335,27 +358,30 @@ class Partitions(Protocol):
 
 
 class GroupLog(Protocol):
-    """The groups that are at home in one log, while this member leads it.
+    """Stores the consumer groups that belong to one log, while this member leads that log.
 
-    Writes are durable when they return. All raise Refused: NOT_LEADER_OR_FOLLOWER,
-    LEADER_NOT_AVAILABLE, REQUEST_TIMED_OUT (the same again is safe).
+    Writes are durable when they return. Requests can raise Refused with NOT_LEADER_OR_FOLLOWER,
+    LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
     """
 
     @property
     def groups(self) -> Mapping[str, Group]:
-        """As written so far; what is *not* in it is told to clients only after ``prove`` [C7]."""
+        """The groups as written so far. Call ``prove`` before reporting one as missing (C7)."""
 
     async def prove(self) -> None:
-        """Return when this member surely led at some time after the call, and ``groups`` is durable."""
+        """Prove that this member led the log after the call began and ``groups`` is durable."""
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
-        """Committed offsets by vcid; the others stay. What changes nothing is written once a day at most."""
+        """Commit offsets by vcid and keep the group's other offsets.
+
+        A commit that changes nothing is written at most once a day.
+        """
 
     async def record(self, group: str, generation: Generation) -> None:
-        """A generation; tell nobody of it before this returns [C6]."""
+        """Store a generation of the group. No client may learn of it before this returns (C6)."""
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
-        """Delete committed offsets; None: the whole group."""
+        """Delete committed offsets, or the whole group if ``vcids`` is None."""
 
     async def ended(self) -> None:
         """Return when this member no longer leads the log. The caller then drops its state.
@@ -365,25 +391,33 @@ class GroupLog(Protocol):
 
 
 class Groups(Protocol):
-    """Where groups live. Expiry is the node's: groups that stayed empty for 7 days go by themselves."""
+    """Finds the coordinator and the log of each consumer group.
+
+    The node itself deletes groups that have been empty for 7 days.
+    """
 
     async def coordinator(self, group: str) -> str:
-        """Name of the node that coordinates it.
+        """Return the name of the node that coordinates the group.
 
-        Raises: Refused: LEADER_NOT_AVAILABLE: nobody now.
+        Raises:
+            Refused: LEADER_NOT_AVAILABLE, if no node does at the moment.
         """
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
-        """What a group has committed, by vcid, asked of its home wherever that is; waits while it moves.
+        """Ask the group's coordinator, on whichever node, for the committed offsets by vcid.
 
-        Raises: Refused: LEADER_NOT_AVAILABLE.
+        This waits while the coordinator moves.
+
+        Raises:
+            Refused: LEADER_NOT_AVAILABLE.
         """
 
     def log_of(self, group: str) -> GroupLog:
-        """Its home, if this member leads it. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
-        """Call ``on_led`` for each home that this member leads, now and later: take up its groups and their timers.
+        """Call ``on_led`` for each group log that this member leads, now and in the future.
 
-        Returns: how to stop that.
+        The callback loads the groups and starts their timers. Return a function that stops the
+        calls.
         """

@@ -1,4 +1,4 @@
-"""Listens for Kafka's clients."""
+"""Listens for Kafka clients, and parses the listener addresses given with ``--kafka``."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ CLOSE_WAIT_MS = 2_000.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listener:
-    """An address that is listened on. ``name``: clients are told the addresses of this name.
+    """Describes an address to listen on.
 
-    ``told``: what they are told instead of it, (host, port).
+    Attributes:
+        name: Clients that connect here get the addresses of the brokers' listeners of this name.
+        told: The advertised address as (host, port), if it differs from the one listened on.
     """
 
     host: str
@@ -33,7 +35,7 @@ class Listener:
 
 
 def parse_listener(text: str) -> Listener:
-    """From ``[NAME@]HOST:PORT[=HOST:PORT]``. Raises: InvalidRequest."""
+    """Parse ``[NAME@]HOST:PORT[=HOST:PORT]``. Raises: InvalidRequest."""
     name, _, rest = text.rpartition("@")
     listened, equals, told = rest.partition("=")
     host, port = _parse_address(listened, text)
@@ -61,7 +63,7 @@ def _no_address(text: str) -> InvalidRequest:
 
 
 class KafkaServer:
-    """``start``, then ``close``. One event loop."""
+    """Accepts Kafka clients on one event loop. Call ``listen``, ``serve`` and then ``close``."""
 
     def __init__(self, runtime: Runtime, *, tls: ssl.SSLContext | None = None) -> None:
         self._runtime = runtime
@@ -72,9 +74,10 @@ class KafkaServer:
         self._unwatch: Callable[[], None] = lambda: None
 
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
-        """Take the addresses; nobody is answered yet. Returns: them, with their real ports.
+        """Bind the addresses without serving yet, and return the listeners with their real ports.
 
-        Raises: Unavailable: one is in use, or not of this machine.
+        Raises:
+            Unavailable: An address is in use or does not belong to this machine.
         """
         bound = []
         for listener in listeners:
@@ -94,7 +97,7 @@ class KafkaServer:
         return bound
 
     async def serve(self, context: RequestContext) -> None:
-        """Answer from now on."""
+        """Start accepting connections and answering requests."""
         self._context = context
         self._unwatch = context.authorizer.watch(self._look_again)
         for server in self._servers:
@@ -110,7 +113,10 @@ class KafkaServer:
         return functools.partial(answer, replace(context, topics=SeenTopics(context)))
 
     def _look_again(self) -> None:
-        """Who may have lost his right to be here goes; others only log in again."""
+        """Close the connections whose login may no longer be valid.
+
+        Clients that still have access simply reconnect and log in again.
+        """
         authorizer = self._context.authorizer
         for connection in list(self._connections):
             principal = connection.session.principal
@@ -119,11 +125,11 @@ class KafkaServer:
 
     @property
     def connections(self) -> int:
-        """How many are open."""
+        """The number of open connections."""
         return len(self._connections)
 
     async def close(self) -> None:
-        """Listen no more, and end all connections."""
+        """Stop listening and close all connections."""
         self._unwatch()
         for server in self._servers:
             server.close()
@@ -133,4 +139,5 @@ class KafkaServer:
         while self._connections and self._runtime.monotonic_ms() < until_ms:
             await self._runtime.sleep_ms(10)
         for connection in list(self._connections):
-            connection.abort()  # its client does not read
+            # This client is not reading, so a graceful close would not finish.
+            connection.abort()

@@ -1,4 +1,4 @@
-"""What a connection remembers: who the client is, and the order of its producers."""
+"""The state that is kept for each Kafka connection."""
 
 from __future__ import annotations
 
@@ -10,22 +10,24 @@ from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
 @dataclass(slots=True, kw_only=True)
 class Session:
-    """One connection of a client.
+    """Remembers who the client of one connection is, and the order of its producers' batches.
 
     Attributes:
-        listener: name of the address by which it came in; it is told the others of that name.
-        host: the client's address.
-        client: what it calls itself.
-        version: of the request that is beginning; they begin one after the other.
-        too_large: why the records of that request were discarded; "": they were not.
-        caller: who logged in; None: nobody yet, and nobody need to while the service has no users.
-        is_private: nobody can listen.
-        mechanism, scram: of a login on its way.
-        is_bare: the messages of that login come without a header, as after version 0 of SaslHandshake.
-        certified: the common names in the client's certificate, if it was asked for one.
-        producers: what the log remembers of this connection.
-        early: by topic, partition and producer, epoch and sequence of the first batch that came before the
-            partition was served here, and until when later ones wait for it.
+        listener: The name of the listener that the client connected to. It selects the broker
+            addresses that the client gets.
+        host: The client's address.
+        client: The client id from the request header.
+        version: The version of the request that is starting. Requests start one at a time.
+        too_large: Why the records of that request were discarded, or "" if they were not.
+        principal: Who logged in, or None. No login is needed while the service has no users.
+        is_private: Whether the connection uses TLS.
+        mechanism, scram: The state of a login in progress.
+        is_bare: Whether that login's messages have no header, as after SaslHandshake version 0.
+        certified: The common names in the client's certificate, if it was asked for one.
+        producers: What the back end remembers about this connection.
+        early: The first batch that was refused because its partition was not served here yet. It
+            maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
+            until which later batches must wait for it.
     """
 
     listener: str

@@ -1,6 +1,7 @@
-"""The table of Kafka's topic settings: which values each takes, and what it does here. Pure.
+"""Kafka's topic settings: which values each accepts, and what effect it has in Woodpecker.
 
-The manual is tested against this table. ``streaming/core/topic_attributes.py`` stores the values.
+Everything here is pure. The manual is tested against the table ``SETTINGS``, and
+``streaming/core/topic_attributes.py`` stores the values.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ _WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
 
 
 class Effect(StrEnum):
-    """What a setting does here."""
+    """Says what effect a setting has in Woodpecker."""
 
     APPLIED = "applied"
-    HARMLESS = "harmless"  # it tunes something of Kafka's brokers that clients cannot observe
+    HARMLESS = "harmless"  # it tunes Kafka's brokers in a way that clients cannot observe
     NOT_ENFORCED = "not enforced"  # it is stored, and the operator is warned
 
 
@@ -51,12 +52,12 @@ class Type(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One row of the table.
+    """Describes one setting.
 
     Attributes:
-        default: what is described if the topic has no value; None: nothing is.
-        least: the smallest whole number that it takes.
-        words: the words that it takes; none: any text.
+        default: The value that DescribeConfigs shows if the topic has none. None shows nothing.
+        least: The smallest whole number that is accepted.
+        words: The accepted words. If there are none, any text is accepted.
     """
 
     effect: Effect
@@ -66,7 +67,7 @@ class Setting:
     words: tuple[str, ...] = ()
 
     def expected(self, value: str) -> str:
-        """What the value should be, or "" if it is valid."""
+        """Describe what the value should be, or return "" if it is valid."""
         value = value.strip()
         if self.type in (Type.INT, Type.LONG):
             most = LONG_MAX if self.type is Type.LONG else 0x7FFFFFFF
@@ -137,11 +138,12 @@ SETTINGS = {
 
 
 def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = None) -> None:
-    """Refuse a setting whose intended effect would be lost. Anything else at most gets a caveat.
+    """Reject a setting whose intended effect would be lost. Others get at most a caveat.
 
     Args:
-        given: the new values; None deletes one.
-        stored: the settings of the topic, if it exists. Tools send them back unchanged.
+        given: The new values. None deletes a setting.
+        stored: The topic's settings, if it exists. Values equal to these always pass, because tools
+            send them back unchanged.
 
     Raises:
         Refused: INVALID_CONFIG, with the name of the setting.
@@ -168,7 +170,7 @@ def _problem(name: str, value: str) -> str:
 
 
 def caveats(settings: Mapping[str, str], active: Collection[str]) -> dict[str, str]:
-    """The settings that are not enforced, each with the reason. ``active``: those activated."""
+    """Map each setting that is not enforced to the reason. ``active`` names the activated ones."""
     found = {
         name: _caveat(name, value, is_active=name in active) for name, value in settings.items()
     }
@@ -197,7 +199,7 @@ def _missing_feature(name: str, value: str, setting: Setting) -> str:
 
 
 def batch_rules(active: Mapping[str, str]) -> BatchRules:
-    """What the activated settings of a topic demand of the batches of Kafka producers."""
+    """Return what the activated settings of a topic demand of produced batches."""
     valid = {
         name: value.strip()
         for name, value in active.items()

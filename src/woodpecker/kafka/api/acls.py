@@ -1,4 +1,7 @@
-"""Grants as Kafka's tools show them (``kafka-acls --list``). They are changed with ``woodpecker user``."""
+"""Handles DescribeAcls, which shows grants as ACLs (``kafka-acls --list``).
+
+Grants can only be changed with ``woodpecker user``.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ CLUSTER_NAME, EVERYWHERE = "kafka-cluster", "*"
 
 
 class Resource(IntEnum):
-    """What a right is on."""
+    """Kafka's types of resources that an ACL can apply to."""
 
     TOPIC = 2
     GROUP = 3
@@ -31,7 +34,7 @@ class Resource(IntEnum):
 
 
 class Pattern(IntEnum):
-    """How names are meant; MATCH only in questions: all that fit a name."""
+    """Kafka's pattern types. MATCH is only for filters, and selects all that fit a name."""
 
     MATCH = 2
     LITERAL = 3
@@ -39,7 +42,7 @@ class Pattern(IntEnum):
 
 
 class Operation(IntEnum):
-    """What one may do."""
+    """Kafka's operations that an ACL can allow."""
 
     ALL = 2
     READ = 3
@@ -61,7 +64,7 @@ _Place = tuple[Resource, str, Pattern]
 
 
 async def describe(context: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse:
-    """All that fit the question, for those who may operate the service."""
+    """Return the ACLs that match the filter. The user needs the permission to operate."""
     authorizer = context.authorizer
     if authorizer.is_open or authorizer.rules is None:
         text = "there are no users: see `woodpecker user`"
@@ -75,7 +78,7 @@ async def describe(context: RequestContext, request: DescribeAclsRequest) -> Des
 
 
 def found(rules: Rules, asked: DescribeAclsRequest) -> Iterator[AclResource]:
-    """Resources with all rights on them that fit."""
+    """Yield each resource with those of its ACLs that match the filter."""
     rights = sorted(
         (place, user.name, operation)
         for user in rules.users.values()

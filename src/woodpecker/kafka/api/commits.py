@@ -1,4 +1,4 @@
-"""Committed offsets, and what administrators ask of groups."""
+"""Handles requests for committed offsets, and those that list, describe and delete groups."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.groups import Committed
 
 METADATA_MAX_BYTES = 4096
-PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for an answer
+PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
 
 
@@ -56,7 +56,7 @@ def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:
 
 
 async def commit(context: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse:
-    """Durable when it is answered."""
+    """Handle OffsetCommit. The offsets are durable before the response is sent."""
     asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
     errors: dict[tuple[str, int], Error] = {}
     offsets: dict[int, Committed] = {}
@@ -95,18 +95,19 @@ def _committed(one: CommittedPartition) -> Committed:
 async def _write(
     context: RequestContext, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
 ) -> Error:
-    """Raises: Refused."""
+    """Write the offsets if the member may commit, and return the error code. Raises: Refused."""
     if not request.group_id:
         return Error.INVALID_GROUP_ID
     check_group(context, request.group_id)
     running = context.coordinator.find(request.group_id)
     member, instance = request.member_id, request.group_instance_id or ""
     generation = request.generation_id_or_member_epoch
-    if generation >= 0:  # a commit is a sign of life
+    # A commit also counts as a heartbeat.
+    if generation >= 0:
         await running.ask(
             lambda call: Beat(call=call, member=member, instance=instance, generation=generation)
         )
-    # Nothing may be awaited between this look and the write: else the next generation could come between.
+    # Await nothing between this check and the write, or a new generation could begin in between.
     error = may_commit(running.group, member, instance, generation)
     if error:
         await running.log.prove()
@@ -120,7 +121,7 @@ def _errors(
     errors: Mapping[tuple[str, int], Error],
     error: Error,
 ) -> list[TopicErrors]:
-    """Of each partition its own, or that of all."""
+    """Give every partition the error of the whole request, or its own if there is none."""
     return [
         TopicErrors(
             name=topic.name,
@@ -137,10 +138,12 @@ def _errors(
 
 
 async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
-    """What was committed; without topics: all of it. Nothing committed is offset -1 and no error.
+    """Handle OffsetFetch. A request without topics gets all offsets of the group.
 
-    Any member answers, and goes on asking while a home moves or the store is away: after an error librdkafka would
-    stay in the group, never ask again and read nothing. Heartbeats behind this request count meanwhile.
+    A partition without a commit has offset -1 and no error. Any broker responds, and it keeps
+    retrying while the coordinator moves or the store is unreachable. After an error, librdkafka
+    would stay in the group, never ask again and read nothing. The work runs in a task, so
+    heartbeats that follow on the same connection are processed in the meantime.
     """
     task = context.runtime.spawn(_fetch(context, request), "kafka committed offsets")
     return Later(iter([task]), task.result)
@@ -165,7 +168,7 @@ def _unknown(request: OffsetFetchRequest, error: Error) -> OffsetFetchResponse:
 
 
 async def _look_up(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
-    """Raises: Refused."""
+    """Build the response in one attempt. Raises: Refused."""
     check_group(context, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     if request.topics is None:
@@ -174,7 +177,7 @@ async def _look_up(context: RequestContext, request: OffsetFetchRequest) -> Offs
         topics = await context.topics.find(list(asked))
     offsets = await context.groups.committed(request.group_id)
     vcids = _vcids([topic for topic in topics if is_readable(context, topic.name)])
-    # A topic that is hidden from the client is answered like one that does not exist: without an offset.
+    # A topic that is hidden from the client has no offset, like one that does not exist.
     errors = {
         topic.name: topic_error(context, topic.name) for topic in topics if topic.name in asked
     }
@@ -215,7 +218,7 @@ def _fetched(
 
 
 async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
-    """Those at home here; clients ask every broker."""
+    """List the groups that this broker coordinates. Clients ask every broker."""
     groups, principal = [], context.session.principal or Principal()
     access = GroupAccess(context)
     try:
@@ -238,7 +241,7 @@ async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGrou
 async def describe_groups(
     context: RequestContext, request: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
-    """One that is not there is dead, as Kafka says, and so is one that is hidden from the client."""
+    """Describe groups. A missing group is Dead, as in Kafka, and so is a hidden one."""
     groups, access = [], GroupAccess(context)
     for name in request.groups:
         try:
@@ -282,7 +285,7 @@ def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
 async def delete_groups(
     context: RequestContext, request: DeleteGroupsRequest
 ) -> DeleteGroupsResponse:
-    """Only groups without members."""
+    """Delete the named groups, except those that have members."""
     results, access = [], GroupAccess(context)
     for name in request.groups_names:
         try:
@@ -311,7 +314,10 @@ async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Er
 
 
 async def _proven(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
-    """The group as it surely is now. Await nothing between looking at it and changing it. Raises: Refused."""
+    """Return the group after a proof of ownership. Raises: Refused.
+
+    The caller must await nothing between inspecting the group and changing it.
+    """
     check_group(context, name)
     await access.load()
     await context.coordinator.find(name).log.prove()
@@ -321,7 +327,7 @@ async def _proven(context: RequestContext, name: str, access: GroupAccess) -> Ru
 async def delete_offsets(
     context: RequestContext, request: OffsetDeleteRequest
 ) -> OffsetDeleteResponse:
-    """Committed offsets of some partitions, in topics to which no member of the group subscribes."""
+    """Delete committed offsets, except in topics to which a group member subscribes."""
     name, access = request.group_id, GroupAccess(context)
     try:
         known = _vcids(await context.topics.find([topic.name for topic in request.topics]))

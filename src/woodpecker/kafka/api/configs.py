@@ -1,4 +1,4 @@
-"""Settings of topics and brokers, as Kafka's tools ask for them."""
+"""Handles DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ TOPIC, BROKER = 2, 4
 OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
 SET, DELETE = 0, 1  # operations
 
-# What tools and Kafka Connect look at. These cannot be changed, and say what is so.
+# Tools and Kafka Connect read these broker settings. They are read-only and describe how the
+# service behaves.
 OF_BROKERS = {
     "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
     "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
@@ -41,7 +42,7 @@ OF_BROKERS = {
 async def describe_configs(
     context: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
-    """Of topics and brokers."""
+    """Return the settings of topics and brokers."""
     results = []
     for asked in request.resources:
         answer = ResourceResponse(
@@ -90,7 +91,7 @@ async def _topic(context: RequestContext, name: str) -> Topic:
 def _shown(
     known: Mapping[str, Setting], given: Mapping[str, str], source: int
 ) -> list[SettingResponse]:
-    """All that are given or have a default, by name."""
+    """Return the settings that are given or have a default, ordered by name."""
     values = {name: one.default for name, one in known.items() if one.default is not None}
     return [
         SettingResponse(
@@ -106,7 +107,7 @@ def _shown(
 async def change_configs(
     context: RequestContext, request: ChangeConfigsRequest
 ) -> AlterConfigsResponse:
-    """Change single settings; the others stay."""
+    """Handle IncrementalAlterConfigs, which changes the named settings and keeps the others."""
     responses = []
     for resource in request.resources:
         answer = AlteredResourceResponse(
@@ -131,7 +132,7 @@ def _changed(change: SettingChange) -> str | None:
 async def alter_configs(
     context: RequestContext, request: AlterConfigsRequest
 ) -> AlterConfigsResponse:
-    """Change all settings; what is not named goes back to its default."""
+    """Handle AlterConfigs, which resets every setting that it does not name to its default."""
     responses = []
     for resource in request.resources:
         answer = AlteredResourceResponse(
@@ -161,7 +162,7 @@ async def _configure(
         text = "only settings of topics can be changed; those of the service are given to `up`"
         raise Refused(Error.INVALID_REQUEST, text)
     name = answer.resource_name
-    # A topic that is not found is refused by ``configure``, which also tells the audit trail.
+    # ``configure`` refuses a topic that is not found, and records a denial in the audit log.
     for topic in (
         [await _topic(context, name)] if validate_only else await context.topics.find([name])
     ):

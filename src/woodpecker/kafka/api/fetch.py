@@ -1,4 +1,4 @@
-"""Fetch: answers as soon as there is enough, and at the latest when the client's wait is over."""
+"""Handles Fetch, which responds once there is enough data or the client's wait is over."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from woodpecker.streaming.core.access import Right
 
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
-FETCH_WAIT_MS = 100  # at least, to look for older data in the log
+FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 _PATCHED = 16
 
 
 @dataclass(slots=True)
 class _Asked:
-    """One partition of a request. ``is_due``: there may be more than was seen."""
+    """Tracks one partition of a request. ``is_due`` means that it may have unseen records."""
 
     topic: str
     asked: FetchPartition
@@ -42,7 +42,10 @@ class _Asked:
 
 
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
-    """Whole batches of all partitions asked for, in their order; sessions are declined by their id 0."""
+    """Return whole batches from the requested partitions, in the order of the request.
+
+    Fetch sessions are not supported, which the response says with session id 0.
+    """
     asked = [_Asked(topic.topic, one) for topic in request.topics for one in topic.partitions]
     look = _Look(context, request, asked)
     try:
@@ -61,7 +64,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
 
 
 class _Look:
-    """Looks until there is enough, something is wrong, or the time is over."""
+    """Polls the partitions of a Fetch until it has enough data, an error, or no time left."""
 
     def __init__(self, context: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
         self._context = context
@@ -70,12 +73,12 @@ class _Look:
         self._min_bytes = min(request.min_bytes, self._max_bytes)
         now = context.runtime.monotonic_ms()
         self._deadline = now + min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
-        self._size = 0  # of all that was found
+        self._size = 0  # bytes found in all partitions
         self._more = asyncio.Event()
         self._watches: list[Callable[[], None]] = []
 
     async def run(self) -> None:
-        """See the class."""
+        """Read each partition, then read again those that get new records during the wait."""
         while True:
             self._more.clear()
             for one in self._asked:
@@ -90,7 +93,7 @@ class _Look:
                 return
 
     def stop(self) -> None:
-        """Watch nothing any more."""
+        """Stop watching the partitions."""
         for unwatch in self._watches:
             unwatch()
 
@@ -121,7 +124,8 @@ class _Look:
             return
         one.size = sum(len(batch.data) for batch in one.found.batches)
         if one.size > room and others:
-            one.found, one.size = _without_batches(one.found), 0  # only the first may be too large
+            # Only the first batch of a response may exceed the size limit.
+            one.found, one.size = _without_batches(one.found), 0
         self._size = others + one.size
 
     def _watch(self) -> None:
@@ -130,7 +134,7 @@ class _Look:
         for one in self._asked:
             if one.partition is not None:
                 self._watches.append(one.partition.watch(self._bell_of(one)))
-        # what came between the look and the watch rang for nobody
+        # Records that arrived between the read and the watch triggered no notification.
         for one in self._asked:
             if one.partition and one.found and one.partition.end > one.found.end:
                 self._bell_of(one)()
@@ -152,7 +156,7 @@ class _Look:
 
 
 def _has_more(one: _Asked) -> bool:
-    """Whether the partition has a backlog beyond what was found, so that waiting gains nothing."""
+    """Return whether the partition has a backlog beyond what was found, so waiting is useless."""
     if one.found is None:
         return False
     reached = one.asked.fetch_offset
@@ -163,7 +167,7 @@ def _has_more(one: _Asked) -> bool:
 
 
 def _epoch_error(one: _Asked) -> Error:
-    """A client whose metadata is older or newer than this leader asks for newer metadata."""
+    """Compare the client's leader epoch with ours. An error makes it refresh its metadata."""
     assert one.partition is not None
     epoch = one.asked.current_leader_epoch
     if epoch in (-1, one.partition.leader_epoch):
@@ -179,7 +183,7 @@ def _without_batches(found: Fetched) -> Fetched:
 def _response(one: _Asked) -> FetchPartitionResponse:
     if one.error:
         return FetchPartitionResponse(partition_index=one.asked.partition, error_code=one.error)
-    if one.found is None:  # no room was left for it
+    if one.found is None:  # the response had no room left for this partition
         end = -1 if one.partition is None else one.partition.end
         return FetchPartitionResponse(
             partition_index=one.asked.partition, high_watermark=end, last_stable_offset=end

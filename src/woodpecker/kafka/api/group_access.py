@@ -1,7 +1,8 @@
-"""What a client may see and change of a consumer group, by the topics that it may read.
+"""Decides what a client may see and change of a consumer group, by the topics that it may read.
 
-A group's topics are those in which it has offsets and those to which its members subscribe. To a user who may read
-none of them the group does not exist. These checks come on top of that of the group's name (``login.check_group``).
+A group's topics are those in which it has offsets and those to which its members subscribe. To a
+user who may read none of them, the group does not exist. These checks come on top of the check of
+the group's name (``login.check_group``).
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from woodpecker.streaming.core.groups import Group as StoredGroup
 
 
 def is_readable(context: RequestContext, topic: str) -> bool:
-    """Whether the client may read the topic."""
+    """Return whether the client may read the topic."""
     return refusal(context, Right.READ, topic) is None
 
 
 def topic_error(context: RequestContext, topic: str) -> Error:
-    """The error for a client that asks for offsets in a topic which it may not read; the refusal is audited."""
+    """Return the error code if the client may not read the topic, and audit the refusal."""
     try:
         check(context, Right.READ, topic)
     except Refused as refused:
@@ -33,34 +34,35 @@ def topic_error(context: RequestContext, topic: str) -> Error:
 
 
 class GroupAccess:
-    """The decisions of one request. Call ``load`` first; nothing else waits."""
+    """Makes the access decisions of one request. Call ``load`` first; no other method waits."""
 
     def __init__(self, context: RequestContext) -> None:
         self._context = context
-        # Only the grant "*" fits the name "*". Members and clients of an open service pass too.
+        # Only the grant "*" fits the name "*". Cluster members pass too, and so do all clients of a
+        # service without users.
         self._is_unlimited = is_readable(context, "*")
         self._names: dict[int, str] | None = None
 
     async def load(self) -> None:
-        """Find out which topic each vcid belongs to, since offsets are stored by vcid. Raises: Refused."""
+        """Map vcids to topic names, because offsets are stored by vcid. Raises: Refused."""
         if self._names is None and not self._is_unlimited:
             topics = self._context.topics
             found = await (topics.unfiltered if isinstance(topics, SeenTopics) else topics).list()
             self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
     def is_hidden(self, group: Group, stored: StoredGroup | None) -> bool:
-        """Whether the group has topics and the client may read none of them."""
+        """Return whether the group has topics and the client may read none of them."""
         if self._is_unlimited:
             return False
         topics = {*_subscribed(group), *self._committed(stored)}
         return bool(topics) and not any(is_readable(self._context, topic) for topic in topics)
 
     def reads_all(self, group: Group, stored: StoredGroup | None) -> bool:
-        """Whether the client may read every topic of the group."""
+        """Return whether the client may read every topic of the group."""
         return self._is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
 
     def shown_members(self, group: Group, stored: StoredGroup | None) -> list[Member]:
-        """The members whose topics the client may all read, because their metadata names those topics."""
+        """Return only the members whose topics the client may all read, as metadata names them."""
         if self.reads_all(group, stored):
             return list(group.members.values())
         return [
@@ -75,17 +77,20 @@ class GroupAccess:
         return all(is_readable(self._context, topic) for topic in topics)
 
     def _committed(self, stored: StoredGroup | None) -> set[str]:
-        """Offsets in topics that were deleted protect nothing."""
+        """Return the topics in which the group has offsets, ignoring deleted topics."""
         assert self._names is not None, "load first"
         offsets = () if stored is None else stored.offsets
         return {self._names[vcid] for vcid, _ in offsets if vcid in self._names}
 
 
 async def check_newcomer(context: RequestContext, name: str, member_id: str) -> None:
-    """Keep a client from joining a running group that is hidden from it, and from removing its members.
+    """Keep a client from joining a running group that is hidden from it, or removing its members.
 
-    As the group's leader it would learn the topics of the others and could leave them without partitions.
-    Raises: Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE.
+    As the group's leader it would learn the topics of the others and could leave them without
+    partitions.
+
+    Raises:
+        Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER or LEADER_NOT_AVAILABLE.
     """
     group = context.coordinator.find(name).group
     if not group.members or member_id in group.members or is_readable(context, "*"):

@@ -1,7 +1,8 @@
-"""Logins of Kafka's clients (SASL), and what each may do.
+"""Authenticates Kafka clients with SASL or a certificate, and checks their permissions.
 
-Users, keys and rights are those of the service. SCRAM proves a key without showing it; PLAIN shows it, so only
-over TLS. Where a right is missing, a client hears Kafka's own errors; of what it may not see, that it is not there.
+Users, keys and permissions are those of the streaming service. SCRAM proves a key without sending
+it. PLAIN sends the key, so it is only offered over TLS. A missing permission is reported with
+Kafka's own error codes, and a topic that the client may not see is reported as unknown.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ PLAIN = "PLAIN"
 
 
 async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-    """Which ways there are."""
+    """Handle SaslHandshake, which selects a mechanism and lists the supported ones."""
     session = context.session
     offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
     session.mechanism = request.mechanism if request.mechanism in offered else ""
@@ -48,7 +49,7 @@ async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslH
 async def authenticate(
     context: RequestContext, request: SaslAuthenticateRequest
 ) -> SaslAuthenticateResponse | Last:
-    """A client's next message; a wrong one ends the connection."""
+    """Handle the next message of a login. A wrong one closes the connection."""
     if not context.session.mechanism:
         text = "a login begins with its mechanism"
         return Last(
@@ -66,7 +67,7 @@ async def authenticate(
 
 
 def by_certificate(context: RequestContext) -> bool:
-    """Log the client in as the user whom its certificate names. Returns: whether there is such a user."""
+    """Log the client in as the user that its certificate names, and return whether one exists."""
     with suppress(refusals.Refused):
         context.session.principal = context.authorizer.admit(
             "", "", names=context.session.certified
@@ -75,7 +76,7 @@ def by_certificate(context: RequestContext) -> bool:
 
 
 def _answer(context: RequestContext, text: str) -> str:
-    """Raises: refusals.Refused."""
+    """Return the server's next SASL message. Raises: refusals.Refused."""
     session, authorizer = context.session, context.authorizer
     if session.mechanism == PLAIN:
         name, key = [*text.split("\0"), "", "", ""][1:3]
@@ -89,11 +90,11 @@ def _answer(context: RequestContext, text: str) -> str:
     return last
 
 
-# ---------------------------------------------------------------------------------------- rights
+# ----------------------------------------------------------------------------------- permissions
 
 
 def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None:
-    """Why the client may not do that; None: he may."""
+    """Return why the client lacks this permission on the topic, or None if it has it."""
     found = context.authorizer.refusal(right, topic, context.session.principal or Principal())
     if found is None:
         return None
@@ -105,7 +106,7 @@ def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None
 
 
 def check(context: RequestContext, right: Right, topic: str) -> None:
-    """Raise Refused if the user lacks the right. A topic hidden from them counts as unknown."""
+    """Raise Refused if the user lacks the permission. A topic hidden from them is unknown."""
     found = refusal(context, right, topic)
     if found is not None:
         note(context, right, topic, refused=found.message)
@@ -121,7 +122,7 @@ def check_group(context: RequestContext, group: str) -> None:
 
 
 def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
-    """For the audit trail."""
+    """Record the client's action, or its refusal, in the audit log."""
     principal = replace(context.session.principal or Principal(), host=context.session.host)
     context.authorizer.note(what, topic, principal=principal, refused=refused)
 
@@ -129,13 +130,13 @@ def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -
 async def open_partition(
     context: RequestContext, right: Right, topic: str, index: int
 ) -> Partition:
-    """The partition, for a client who has the right. Raises: Refused."""
+    """Check the client's permission and open the partition. Raises: Refused."""
     check(context, right, topic)
     return await context.partitions.open(topic, index)
 
 
 class SeenTopics:
-    """Topics as one client sees them, and may change them: a ``Topics`` before the one of the service."""
+    """Wraps ``Topics`` for one client: it hides topics, checks permissions and audits changes."""
 
     def __init__(self, context: RequestContext) -> None:
         self._context = context

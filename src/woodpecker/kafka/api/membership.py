@@ -1,4 +1,4 @@
-"""Requests of a group's members: find the coordinator, join, get partitions, stay, leave."""
+"""Handles FindCoordinator, JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
 
 from __future__ import annotations
 
@@ -29,10 +29,12 @@ from woodpecker.kafka.wire.groups_api import (
 )
 
 GROUP = 0
-MOVE_MS, LOOK_MS = 5_000.0, 100.0  # some clients tell their program that a home is just moving
-ID_FIRST_VERSION = (
-    4  # of JoinGroup: since then members join twice, so that lost answers leave no ghosts
-)
+# FindCoordinator waits for a moving coordinator, because some clients would pass the error on to
+# their application.
+MOVE_MS, LOOK_MS = 5_000.0, 100.0
+# From this version of JoinGroup on, a new member first gets its id and then joins with it, so that
+# a lost response leaves no ghost member.
+ID_FIRST_VERSION = 4
 OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
 
 Answer = TypeVar("Answer", Joined, Synced, Error)
@@ -41,7 +43,10 @@ Answer = TypeVar("Answer", Joined, Synced, Error)
 async def find_coordinator(
     context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    """Where a group is at home. Transactions have no coordinator: Java's clients say so at once."""
+    """Return the broker that coordinates a group.
+
+    Transactions are not supported, and get an error that Java clients report at once.
+    """
     if request.key_type != GROUP:
         return FindCoordinatorResponse(
             error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
@@ -65,7 +70,8 @@ async def _find_home(context: RequestContext, group: str) -> FindCoordinatorResp
             error_code=group_error_of(error), error_message=error.message
         )
     for broker in context.brokers.all(context.session.listener):
-        # The map names a dead member for some seconds. franz-go gives up where it is sent there twice.
+        # The map names a dead member for a few seconds, and franz-go gives up if it is sent there
+        # twice.
         if broker.node == node and await context.brokers.answers(node):
             return FindCoordinatorResponse(
                 node_id=broker.number, host=broker.host, port=broker.port
@@ -74,7 +80,7 @@ async def _find_home(context: RequestContext, group: str) -> FindCoordinatorResp
 
 
 async def join_group(context: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse:
-    """Answered when all have joined."""
+    """Join a group. The response waits until all members have joined."""
     session, instance = context.session, request.group_instance_id or ""
     rebalance_ms = request.rebalance_timeout_ms
     fresh_id = f"{instance or session.client}-{context.runtime.token()}"
@@ -117,7 +123,10 @@ async def _ask(
     failed: Callable[[Error], Answer],
     changing: str | None = None,
 ) -> Answer:
-    """``changing``: the member id in a request that changes who is in the group."""
+    """Check permissions, pass an event to the group, and return the reply or ``failed(error)``.
+
+    ``changing`` is the member id in a request that changes the group's membership.
+    """
     if not group:
         return failed(Error.INVALID_GROUP_ID)
     try:
@@ -130,7 +139,7 @@ async def _ask(
 
 
 async def sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
-    """The member's part, once the leader has divided."""
+    """Return the member's assignment once the group's leader has sent the assignments."""
 
     def make(call: int) -> Sync:
         return Sync(
@@ -146,7 +155,7 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
 
 
 async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
-    """A sign of life; its answer tells of a rebalance."""
+    """Keep the member's session alive. The response tells it when a rebalance is under way."""
 
     def make(call: int) -> Beat:
         return Beat(
@@ -160,7 +169,7 @@ async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> Heart
 
 
 async def leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:
-    """One member, or several that an administrator names."""
+    """Remove one member from the group, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
     members = [await _leave(context, request.group_id, one) for one in leaving]
     errors = [one.error_code for one in members]

@@ -1,4 +1,4 @@
-"""Where partitions begin and end, what was written when, and cutting them off at the beginning."""
+"""Handles ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LATEST, EARLIEST = -1, -2
 
 
 async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
-    """The end, the beginning, or the first record of a time or later."""
+    """Return each partition's latest offset, earliest offset, or first offset from a given time."""
     topics = []
     for topic in request.topics:
         partitions = [
@@ -63,7 +63,7 @@ async def _offset(
 async def leader_epochs(
     context: RequestContext, request: LeaderEpochRequest
 ) -> LeaderEpochResponse:
-    """Nothing acknowledged is ever cut off: each epoch ends where the log ends."""
+    """Report the log end for every epoch, because no acknowledged record is ever truncated."""
     topics = []
     for topic in request.topics:
         partitions = [await _epoch_end(context, topic.topic, one) for one in topic.partitions]
@@ -90,7 +90,7 @@ async def _epoch_end(
 async def delete_records(
     context: RequestContext, request: DeleteRecordsRequest
 ) -> DeleteRecordsResponse:
-    """Nothing below an offset is shown any more."""
+    """Hide the records below the given offsets, and return the new log start offsets."""
     topics = []
     for topic in request.topics:
         partitions = []

@@ -1,4 +1,8 @@
-"""Produce: batches go to the log in the order in which they came; answers when all of them are durable."""
+"""Handles Produce and InitProducerId.
+
+Batches go to the log in the order of their arrival. A response is sent when all batches of its
+request are durable or refused.
+"""
 
 from __future__ import annotations
 
@@ -41,16 +45,19 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.streaming.core.access import Right
 
-DURABLE = (-1, 1)  # what is acknowledged is durable, whichever of these a client asks for
-EARLY_MS = 5_000  # a batch that comes later was sent after its client had heard the refusal
-EARLY_MAX_COUNT = 20_000  # of one connection
+# Both values of acks mean the same here, because every acknowledged batch is durable.
+DURABLE = (-1, 1)
+# A batch that arrives later than this was sent after its client had seen the refusal.
+EARLY_MS = 5_000
+EARLY_MAX_COUNT = 20_000  # for each connection
 NO_TIME = -1
 INT32_MAX = 0x7FFFFFFF
-THROTTLE_STEP_MS = 1_000  # the other members hear once a second who is waiting for a quota
+# Members tell each other once a second who is waiting for a quota.
+THROTTLE_STEP_MS = 1_000
 
 
 class _Begun(Struct):
-    """A batch on its way, or refused at once."""
+    """Tracks one batch of a request, which is either in flight or already refused."""
 
     topic: str
     index: int
@@ -61,7 +68,7 @@ class _Begun(Struct):
 
 
 async def produce(context: RequestContext, request: ProduceRequest) -> Later:
-    """Hand all batches to the log; the answer comes later."""
+    """Hand all batches to the log and return without waiting for them to become durable."""
     limited = await _limited(context, request)
     if limited:
         await _wait_for_quotas(context, limited)
@@ -81,12 +88,12 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
 
 
 async def _limited(context: RequestContext, request: ProduceRequest) -> list[Partition]:
-    """The partitions of the request that a quota may apply to."""
+    """Return the partitions of the request that a quota may apply to."""
     rules, found = context.authorizer.rules, []
     for topic in request.topic_data if rules is not None and rules.quotas else ():
         if refusal(context, Right.WRITE, topic.name) is None:
             for sent in topic.partition_data:
-                # Its batch meets the same refusal, and is answered with it.
+                # The batch gets the same refusal later, and the response reports it then.
                 with suppress(Refused):
                     found.append(await context.partitions.open(topic.name, sent.index))
     return found
@@ -97,9 +104,9 @@ def _throttle_ms(partitions: list[Partition]) -> int:
 
 
 async def _wait_for_quotas(context: RequestContext, partitions: list[Partition]) -> None:
-    """Hold up the connection until earlier batches are paid for.
+    """Stall the connection until the quotas have caught up with earlier batches.
 
-    Kafka delays the next request instead, which a client escapes by connecting again. The wait only
+    Kafka delays the next request instead, which a client can escape by reconnecting. The wait only
     gets shorter, so that other connections cannot starve this one.
     """
     left_ms = _throttle_ms(partitions)
@@ -141,7 +148,7 @@ def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
     if rules.before_max_ms is None or rules.has_append_time:
         return
     try:
-        records = unpack(data)  # the head does not state the oldest time
+        records = unpack(data)  # the header does not state the oldest time
     except Corrupt as error:
         raise BadBatch(Defect.INVALID, str(error)) from error
     oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
@@ -151,9 +158,14 @@ def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
 
 
 async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partition:
-    """The partition. No batch overtakes one that came before the partition was served here. **P**
+    """Open the batch's partition for writing.
 
-    Raises: Refused, HangUp.
+    If an earlier batch of the producer was refused because the partition was not served here yet,
+    later ones are refused until it is retried. Otherwise they would overtake it (S2).
+
+    Raises:
+        Refused: The partition cannot be opened, or an earlier batch must come first.
+        HangUp: The client writes to too many partitions that are not served here.
     """
     early, key = context.session.early, (one.topic, one.index, head.producer_id)
     first = head.sequence
@@ -186,7 +198,8 @@ def _finish(
             context.warn(one.topic, one.error, one.message or "")
     if acks == 0:
         failed = [one for one in begun if one.error]
-        if failed:  # the only way to tell a client that listens to no answer
+        # With acks=0, closing the connection is the only way to report an error.
+        if failed:
             raise HangUp(f"a batch for {failed[0].topic!r} was refused: {failed[0].message}")
         return Silence()
     responses = [
@@ -214,7 +227,7 @@ def _finish_one(one: _Begun) -> ProducePartitionResponse:
 async def give_producer_id(
     context: RequestContext, request: InitProducerIdRequest
 ) -> InitProducerIdResponse:
-    """63 random bits: none comes twice, and nothing has to be stored."""
+    """Issue a producer id of 63 random bits, which is unique without anything being stored."""
     if request.transactional_id is not None:
         return InitProducerIdResponse(error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     return InitProducerIdResponse(

@@ -1,4 +1,4 @@
-"""Metadata and administration of topics."""
+"""Handles Metadata, CreateTopics, DeleteTopics and CreatePartitions."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ from woodpecker.kafka.wire.topics_api import (
 )
 
 DEFAULT_PARTITIONS = 1
-# Monitors ask for these. An empty topic of that name would tell them that there are no groups.
+# These topics are never created automatically. Monitoring tools ask for them, and an empty one
+# would tell them that there are no groups.
 INTERNAL = frozenset(
     {"__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"}
 )
@@ -42,7 +43,7 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
-    """Brokers and topics; those that are missing are made if client and settings allow."""
+    """Describe brokers and topics, creating missing topics if client and settings allow it."""
     brokers = context.brokers.all(context.session.listener)
     numbers = {broker.node: broker.number for broker in brokers}
     if request.topics is None:
@@ -97,12 +98,13 @@ async def _named(
 async def _made(
     context: RequestContext, name: str, numbers: dict[str, int]
 ) -> MetadataTopicResponse:
-    """A topic that makes itself; somebody else may have made it first."""
+    """Create a topic automatically. Another client may have created it first."""
     try:
         return _shown(await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
     except Refused as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
-        code = Error.LEADER_NOT_AVAILABLE if is_there else error.reason  # asks again
+        # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
+        code = Error.LEADER_NOT_AVAILABLE if is_there else error.reason
         context.warn(name, code, error.message)
         return MetadataTopicResponse(name=name, error_code=code)
 
@@ -131,7 +133,7 @@ def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
 async def create_topics(
     context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
-    """Any replication factor is right: copies are the store's affair."""
+    """Create topics. Any replication factor is accepted, because the store does the replication."""
     names = [topic.name for topic in request.topics]
     topics = []
     for topic in request.topics:
@@ -172,7 +174,8 @@ async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bo
     except Refused as refused:
         is_taken = refused.reason is Error.TOPIC_ALREADY_EXISTS
         is_topic = is_taken and await context.topics.find([topic.name])
-        raise (there if is_topic else refused) from None  # else a partition's name is taken
+        # If no such topic exists, it is the name of a partition's channel that is taken.
+        raise (there if is_topic else refused) from None
     warn_of_caveats(made, settings)
 
 
@@ -186,7 +189,7 @@ def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:
 async def delete_topics(
     context: RequestContext, request: DeleteTopicsRequest
 ) -> DeleteTopicsResponse:
-    """Each with all of its partitions."""
+    """Delete topics with all their partitions."""
     responses = []
     for name in request.topic_names:
         refused = await _refusal(_delete(context, name))
@@ -204,7 +207,7 @@ async def _delete(context: RequestContext, name: str) -> None:
 async def create_partitions(
     context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
-    """Let topics grow."""
+    """Add partitions to topics."""
     results = []
     for topic in request.topics:
         refused = await _refusal(_grow(context, topic, validate_only=request.validate_only))

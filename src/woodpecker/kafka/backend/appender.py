@@ -1,8 +1,4 @@
-"""Record batches on their way into the log of one life: judged and written in the order in which they came.
-
-What the log has no room for yet waits here, and all that comes after it. Nothing is awaited between judging a
-batch and writing it. **P**
-"""
+"""Appends the record batches of Kafka producers to the log of a pchannel."""
 
 from __future__ import annotations
 
@@ -28,7 +24,7 @@ LATER_MS = 100
 
 
 class _Sent(Struct, frozen=True, kw_only=True):
-    """One batch, and where its answer goes."""
+    """Holds one produced batch and the future for its outcome."""
 
     vcid: int
     batch: NewBatch
@@ -39,7 +35,11 @@ class _Sent(Struct, frozen=True, kw_only=True):
 
 
 class BatchAppender:
-    """See the module. One event loop."""
+    """Validates and appends record batches in arrival order, for one leader on one event loop.
+
+    A batch that the log has no room for waits here, and so do all batches after it. Nothing is
+    awaited between validating a batch and writing it, so the validation cannot go stale (C5).
+    """
 
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
@@ -49,7 +49,10 @@ class BatchAppender:
     def put(
         self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
     ) -> asyncio.Future[int]:
-        """Write it after all that came before; its base offset once it is durable. Raises: Refused."""
+        """Append a batch after all earlier ones.
+
+        The future resolves to the base offset once the batch is durable, or raises Refused.
+        """
         done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         records = Records(
             count=batch.count,
@@ -83,10 +86,10 @@ class BatchAppender:
     def _spawn(self, work: object, name: str) -> None:
         self._tasks.spawn(work, f"{self._leader.name}: {name}")  # type: ignore[arg-type]
 
-    # --- one step ---
+    # --- steps that never await ---
 
     def _take(self, sent: _Sent) -> None:
-        """Judge, sequence, fold, submit."""
+        """Validate a batch, then write it, answer it as a duplicate, or refuse it."""
         leader, sequencer = self._leader, self._leader.sequencer
         if leader.refusal is not None:
             self._refuse(sent, leader.refusal)
@@ -132,7 +135,8 @@ class BatchAppender:
                 sent.records, vcid=sent.vcid, payload=sent.batch.data, answer=answer
             )
         except WoodpeckerError as error:
-            if isinstance(error, NotWritten) and sequencer.ended is None:  # no room after all
+            # The log had no room after all.
+            if isinstance(error, NotWritten) and sequencer.ended is None:
                 refusal = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
             elif isinstance(error, InvalidRequest):
                 refusal = Refusal(kind=ErrorCode.INVALID, message=str(error))
@@ -145,7 +149,7 @@ class BatchAppender:
             self._leader.name, sequencer.fold, sent.vcid, len(sent.batch.data)
         )
 
-    # --- answers ---
+    # --- outcomes ---
 
     def _answer(self, sent: _Sent, refusal: Refusal | None, offset: int) -> None:
         if refusal is not None:
@@ -154,7 +158,11 @@ class BatchAppender:
             sent.done.set_result(offset)
 
     async def _refuse_when_sure(self, sent: _Sent, refuse: Refuse) -> None:
-        """What is not in the fold may be at a newer owner: a replaced one must not say so. **P**"""
+        """Refuse a batch once the writes that the refusal rests on are durable (C6).
+
+        If the refusal rests on something missing from the fold, prove ownership first. A newer
+        leader may have it, and a replaced one must not report it as missing (C7).
+        """
         refusal = refuse.refusal
         try:
             await self._leader.settled()
@@ -168,10 +176,11 @@ class BatchAppender:
         self._hold_back(sent, refusal)
         if not sent.done.done():
             sent.done.set_exception(refused(refusal))
-            sent.done.exception()  # its client may have gone
+            # Mark the exception as retrieved, because the client may have disconnected.
+            sent.done.exception()
 
     def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
-        """What follows a batch that comes again has to wait for it. **P**"""
+        """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
         records, held = sent.records, sent.connection.refused
         if records.producer < 0 or refused(refusal).reason not in FOR_THE_MOMENT:
             return

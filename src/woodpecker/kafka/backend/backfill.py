@@ -1,7 +1,8 @@
-"""Offsets for messages from before they were counted: they count down from where each channel began to.
+"""Assigns Kafka offsets to messages that were written before the log counted offsets.
 
-One read of that part of the log finds them all, in the background; what it finds is the first part of the
-index. It is made once, by whoever leads the log when it is first needed.
+Their offsets count backwards from each channel's first counted offset. One background scan of the
+old part of the log finds them all, and its result becomes the first part of the offset index. This
+is done once, by whichever node leads the log when the offsets are first needed.
 """
 
 from __future__ import annotations
@@ -20,14 +21,15 @@ from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import pieces_of
 
-MOST_MARKS = 1_000_000  # about: of large logs with many channels they lie further apart
+# This limit is approximate. In large logs with many channels the marks lie further apart.
+MOST_MARKS = 1_000_000
 PIECES_A_TURN = 1_000
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 async def count_older(leader: PchannelLeader) -> None:
-    """Return when it is done, by this life or one before. Cancellation: at any time."""
+    """Return once older messages have offsets, whichever leader assigned them. Safe to cancel."""
     runtime = leader.runtime
     for attempt in count(1):
         fold = leader.sequencer.fold
@@ -37,13 +39,13 @@ async def count_older(leader: PchannelLeader) -> None:
             _log.info("%s: the messages below seq %d get offsets", leader.name, fold.counted_from)
             part = await _read(leader, await leader.log.earliest())
             await leader.index.put(part, earliest=leader.earliest, token=runtime.token())
-        except WoodpeckerError as error:  # the store is away, or what was read is trimmed
+        except WoodpeckerError as error:  # the store is unreachable, or the range was trimmed
             _log.warning("%s: older messages have no offsets yet: %s", leader.name, error)
             await runtime.sleep_ms(delay_ms(attempt, runtime.random()))
 
 
 async def _read(leader: PchannelLeader, begin: int) -> Part:
-    """The part from ``begin`` to where counting began."""
+    """Scan from ``begin`` to where counting began, and return the index part for that range."""
     fold, runtime = leader.sequencer.fold, leader.runtime
     end, first = fold.counted_from, fold.first_counted(tick=0)
     marking, counts = Marking(begin, {}), dict.fromkeys(first, 0)
@@ -68,7 +70,7 @@ async def _read(leader: PchannelLeader, begin: int) -> Part:
 
 
 def _moved(part: Part, starts: dict[int, int]) -> Part:
-    """With offsets that begin at ``starts``, by vcid, and not at 0."""
+    """Shift each channel's offsets so that they begin at ``starts[vcid]`` instead of 0."""
     marks, begin = part.marks, 0
     offsets = array("q", marks.offsets)
     for vcid, end in zip(part.marked, part.ends, strict=True):

@@ -1,4 +1,4 @@
-"""Consumer groups that are at home in logs of this node: ``kafka.ports.GroupLog`` and ``Groups``."""
+"""Stores consumer groups in pchannels. Implements ``GroupLog`` and ``Groups`` of the ports."""
 
 from __future__ import annotations
 
@@ -34,25 +34,25 @@ from woodpecker.streaming.node.sequencer import refusal_of
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
 
-COLUMN_ROOM_BYTES = 32 << 10  # for the offsets of one record
-OFFSET_BYTES = 32  # of a committed offset at most, without its metadata
+COLUMN_ROOM_BYTES = 32 << 10  # for the offsets in one record
+OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 EXPIRE_MS = 3_600_000.0
 NOBODY = "no node serves the home of group {!r} now"
 
 
 class LedGroupLog:
-    """The groups of one life. One event loop."""
+    """Writes the consumer groups of one pchannel during one term, on one event loop."""
 
     def __init__(self, leader: PchannelLeader) -> None:
         self.leader = leader
 
     @property
     def groups(self) -> Mapping[str, Group]:
-        """As written so far."""
+        """The groups as written so far, including writes that are not durable yet."""
         return self.leader.sequencer.fold.groups
 
     async def prove(self) -> None:
-        """Return when this node surely led at some time after the call, and ``groups`` is durable."""
+        """Prove that this node led the log after the call began and ``groups`` is durable."""
         try:
             await self.leader.settled()
             await self.leader.prove()
@@ -60,7 +60,7 @@ class LedGroupLog:
             raise refused(error.refusal) from error
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
-        """Committed offsets by vcid. Raises: Refused."""
+        """Commit offsets by vcid, writing only those that need it. Raises: Refused."""
         changed = changes(self.groups.get(group), offsets, self.leader.sequencer.next_tick)
         if changed:
             await self._write([Commit(group=group, offsets=part) for part in _parts(changed)])
@@ -70,7 +70,7 @@ class LedGroupLog:
             await self.prove()
 
     async def record(self, group: str, generation: Generation) -> None:
-        """A generation. Raises: Refused."""
+        """Store a generation of the group. Raises: Refused."""
         await self._check()
         # The changes are relative to the fold, so nothing may be awaited before they are written.
         parts = generation_records(group, self.groups.get(group, Group()).generation, generation)
@@ -79,7 +79,7 @@ class LedGroupLog:
         )
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
-        """Delete committed offsets; None: the whole group. Raises: Refused."""
+        """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: Refused."""
         if vcids is None:
             await self._write([Forget(group=group)])
         elif vcids:
@@ -89,11 +89,14 @@ class LedGroupLog:
             await self._write([Forget(group=group, vcids=part) for part in parts])
 
     async def ended(self) -> None:
-        """Return when this node leads it no longer."""
+        """Return when this node no longer leads the log."""
         await self.leader.ended.wait()
 
     async def look_after(self) -> None:
-        """Until cancelled: notice when members are told that all is well by a replaced owner; let old groups go."""
+        """Check ownership while groups have members, and delete expired groups, until cancelled.
+
+        Without the check, a replaced leader would keep accepting the heartbeats of group members.
+        """
         expire_ms = self.leader.runtime.monotonic_ms() + EXPIRE_MS
         while True:
             await self.leader.runtime.sleep_ms(LOOK_AT_OWNER_MS)
@@ -108,12 +111,12 @@ class LedGroupLog:
             try:
                 await self.forget(name)
             except Refused:
-                return  # the next time
+                return  # the next round tries again
 
-    # --- inside ---
+    # --- internals ---
 
     async def _write(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
-        """All in one go; durable when this returns. Raises: Refused."""
+        """Write the records in one step and return when they are durable. Raises: Refused."""
         await self._check()
         await self._submit(bodies)
 
@@ -131,13 +134,13 @@ class LedGroupLog:
             if isinstance(error, NotWritten) and leader.sequencer.ended is None:
                 raise Refused(Error.LEADER_NOT_AVAILABLE, str(error)) from error  # no room
             raise refused(refusal_of(error)) from error
-        # A client that hangs up cancels this wait; the line answers all the same.
+        # A client that disconnects cancels this wait, but the sequencer still sets the results.
         for refusal in [await asyncio.shield(done) for done in answers]:
             if refusal is not None:
                 raise refused(refusal)
 
     async def _check(self) -> None:
-        """Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
+        """Raise Refused (NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE) if no write is possible."""
         leader = self.leader
         if leader.refusal is None and leader.sequencer.fold.counted_from < 0:
             try:
@@ -160,11 +163,13 @@ class LedGroupLog:
 
 
 class LedGroups:
-    """See the module. One event loop; ``start``, then ``close``.
+    """Finds the coordinator of each consumer group, and tracks the group logs that this node leads.
+
+    It runs on one event loop. Call ``start``, then ``close``.
 
     Args:
-        owner_of: who serves a pchannel, by the newest map.
-        ask: whoever serves it, and wait while nobody does.
+        owner_of: Returns the leader of a pchannel according to the newest map.
+        ask: Sends a request to the leader of its pchannel, and waits while there is none.
     """
 
     def __init__(
@@ -178,7 +183,7 @@ class LedGroups:
         self._records = store
         self._owner_of = owner_of
         self._ask = ask
-        self._homes = 0  # how many pchannels are homes; 0: not known yet
+        self._homes = 0  # how many pchannels hold groups, or 0 until that is known
         self._led: dict[str, LedGroupLog] = {}
         self._watchers: dict[int, Callable[[GroupLog], None]] = {}
         self._numbers = count()
@@ -186,16 +191,16 @@ class LedGroups:
         self._unwatch: Callable[[], None] = lambda: None
 
     def start(self) -> None:
-        """Notice from now on which homes this node leads."""
+        """Start tracking which group logs this node leads."""
         self._tasks[""] = self._node.runtime.spawn(self._begin(), "homes of consumer groups")
 
     async def close(self) -> None:
-        """Stop that."""
+        """Stop tracking, and cancel the background tasks."""
         self._unwatch()
         await cancel_and_wait(*self._tasks.values())
 
     async def coordinator(self, group: str) -> str:
-        """Name of the node that leads its home. Raises: Refused: LEADER_NOT_AVAILABLE."""
+        """Return the name of the group's coordinator. Raises: Refused: LEADER_NOT_AVAILABLE."""
         try:
             homes = self._homes or await self._find_homes()
         except WoodpeckerError as error:
@@ -206,9 +211,10 @@ class LedGroups:
         return owner.node
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
-        """What it has committed, by vcid, wherever its home is.
+        """Ask the group's coordinator, on whichever node, for the committed offsets by vcid.
 
-        Raises: Refused: LEADER_NOT_AVAILABLE.
+        Raises:
+            Refused: LEADER_NOT_AVAILABLE.
         """
         try:
             homes = self._homes or await self._find_homes()
@@ -225,7 +231,7 @@ class LedGroups:
         }
 
     def log_of(self, group: str) -> LedGroupLog:
-        """Its home, if this node leads it. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
         self._look()
         led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
         if led is None or led.leader.refusal is not None:
@@ -234,14 +240,14 @@ class LedGroups:
         return led
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
-        """Call it for each home that this node leads, now and later. Returns: how to stop that."""
+        """Call ``on_led`` for each group log led here, now and later. Return how to stop that."""
         number = next(self._numbers)
         self._watchers[number] = on_led
         for led in list(self._led.values()):
             on_led(led)
         return lambda: self._watchers.pop(number, None) and None
 
-    # --- inside ---
+    # --- internals ---
 
     async def _begin(self) -> None:
         backoff = Backoff(self._node.runtime)
@@ -250,13 +256,20 @@ class LedGroups:
                 if await self._find_homes():
                     break
             except WoodpeckerError:
-                pass  # the store is away
+                pass  # the store is unreachable
             await backoff.pause()
         self._unwatch = self._node.watch(self._look)
         self._look()
 
     async def _find_homes(self) -> int:
-        """How many pchannels are homes: those there are when it is first asked, for ever [C35]. Raises: WoodpeckerError."""
+        """Return how many pchannels hold groups, or 0 if there are none yet.
+
+        The number is fixed at the first call in the cluster, so that a group never moves to another
+        pchannel (C35).
+
+        Raises:
+            WoodpeckerError: The metadata store failed.
+        """
 
         def decide(found: Counters | None) -> Counters:
             found = found or Counters()
@@ -264,7 +277,7 @@ class LedGroups:
 
         seen = await self._records.load(COUNTERS)
         if seen.record is None or not seen.record.pchannels:
-            return 0  # nobody has coordinated yet
+            return 0  # no coordinator has created pchannels yet
         record = seen.record
         if not record.homes:
             record = (await self._records.change(COUNTERS, decide, seen=seen)).record
@@ -272,7 +285,7 @@ class LedGroups:
         return self._homes
 
     def _look(self) -> None:
-        """Take up the homes that are led since the last look."""
+        """Take over the group logs that this node has begun to lead since the last call."""
         for name, leader in self._leaders():
             if name in self._led and self._led[name].leader is leader:
                 continue
@@ -298,7 +311,7 @@ def _pchannel(group: str, homes: int) -> str:
 def _parts(
     offsets: Sequence[tuple[int, Committed]],
 ) -> Iterator[tuple[tuple[int, Committed], ...]]:
-    """What one record has room for, again and again."""
+    """Split the offsets into parts that each fit into one record."""
     part: list[tuple[int, Committed]] = []
     size = 0
     for vcid, one in offsets:

@@ -1,4 +1,4 @@
-"""Partitions by name, as far as this node leads them: ``kafka.ports.Partitions``."""
+"""Finds partitions by topic name and index. Implements ``kafka.ports.Partitions``."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ MOST_KNOWN = 100_000
 
 
 class _Led:
-    """What was opened of one life."""
+    """Holds the appender and the open partitions of one leader, and closes them when it ends."""
 
     def __init__(self, leader: PchannelLeader) -> None:
         self.leader = leader
         self.producing = BatchAppender(leader)
         self.partitions: dict[int, LedPartition] = {}
-        self.topics: dict[str, tuple[VchannelRecord, int]] = {}  # and the tail when each was read
+        # Each topic's record is kept with the tail seq at which it was read.
+        self.topics: dict[str, tuple[VchannelRecord, int]] = {}
         leader.runtime.spawn(self._watch(), f"Kafka's readers of {leader.name}")
         self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
 
@@ -48,7 +49,7 @@ class _Known:
 
 
 class LedPartitions:
-    """See the module. One event loop."""
+    """Opens and caches the partitions that this node leads, on one event loop."""
 
     def __init__(self, node: StreamingNode, store: StreamRecords) -> None:
         self._node = node
@@ -57,7 +58,7 @@ class LedPartitions:
         self._led: dict[str, _Led] = {}
 
     async def open(self, topic: str, index: int) -> LedPartition:
-        """The partition, if this node leads it. Raises: Refused."""
+        """Return the partition if this node leads it. Raises: Refused."""
         known = self._known.get((topic, index))
         if known is not None:
             found = self._find(known)
@@ -96,7 +97,7 @@ class LedPartitions:
         partition.configure(record, announced)
 
     def _find(self, known: _Known) -> LedPartition | None:
-        """Without a wait; None: it has to be looked for."""
+        """Return the partition if it is open and still served here, without waiting."""
         led = self._led.get(known.pchannel)
         if led is None or led.leader.refusal is not None:
             return None
@@ -108,9 +109,10 @@ class LedPartitions:
         return led.partitions.get(known.vcid)
 
     async def _record(self, topic: str, index: int) -> VchannelRecord:
-        """By its record, not by a cache.
+        """Load the partition's channel record from the store, bypassing all caches.
 
-        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION.
+        Raises:
+            Refused: UNKNOWN_TOPIC_OR_PARTITION or INVALID_TOPIC_EXCEPTION.
         """
         name = records.partition_name(topic, index)
         try:
@@ -118,7 +120,8 @@ class LedPartitions:
         except InvalidRequest as error:
             raise Refused(Error.INVALID_TOPIC_EXCEPTION, str(error)) from error
         record = (await self._records.load(key)).record
-        # A channel of its own may be named like a partition, and permissions were checked for the topic.
+        # An unrelated channel may be named like a partition. It must not be served, because
+        # permissions were checked for the topic.
         is_other = record is not None and index != 0 and record.topic != topic
         if record is None or record.state is not records.Life.ACTIVE or is_other:
             text = f"there is no partition {index} of topic {topic!r}"
@@ -126,7 +129,12 @@ class LedPartitions:
         return record
 
     async def _made(self, known: _Known) -> LedPartition:
-        """Raises: refusals.Refused: MOVED; LATER: the log does not know the channel, or nobody counts offsets yet."""
+        """Open the partition under the current leader of its pchannel.
+
+        Raises:
+            refusals.Refused: MOVED, or LATER if the log does not know the channel or does not count
+                offsets yet.
+        """
         leader = self._node.leader_of(known.pchannel)
         if leader.sequencer.fold.counted_from < 0:
             await leader.follow_level()

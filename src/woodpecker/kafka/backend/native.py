@@ -1,6 +1,6 @@
-"""Messages of our own producers as Kafka's clients read them: uncompressed record batches, cut anyhow.
+"""Packs the messages of native producers into uncompressed record batches for Kafka clients.
 
-Clients drop what lies below the offset they asked for, so any cut is right.
+Clients drop the records below the offset that they asked for, so a batch may begin anywhere.
 """
 
 from __future__ import annotations
@@ -13,7 +13,11 @@ from woodpecker.streaming.unpacking import TYPE_HEADER
 
 
 def batch_of(messages: Messages, *, offset: int, ticks: Sequence[int], leader_epoch: int) -> bytes:
-    """Their batch. ``ticks``: one for each, microseconds. Raises: Corrupt: the extra is not installed."""
+    """Pack messages into one batch. ``ticks`` has the time of each in microseconds.
+
+    Raises:
+        Corrupt: The ``kafka`` extra is not installed.
+    """
     records = []
     for index, payload in enumerate(messages.payloads):
         headers = messages.properties[index] if messages.properties else ()

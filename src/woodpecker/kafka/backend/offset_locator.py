@@ -1,4 +1,4 @@
-"""Where the offsets of one channel lie in the log, and which one is the first that is kept."""
+"""Translates Kafka offsets and timestamps into places in the log."""
 
 from __future__ import annotations
 
@@ -9,14 +9,17 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.starts import kept_from
 
-LOOK_MS = 10_000.0  # age moves the start by so much at least
+LOOK_MS = 10_000.0  # how often retention by age may move the log start
 
 
 class OffsetLocator:
-    """See the module. One event loop.
+    """Finds where one channel's offsets lie in the log, and which is the first that is retained.
+
+    It runs on one event loop.
 
     Attributes:
-        ignores_age: the topic is compacted, so an age that is still in the log hides nothing [C37].
+        ignores_age: The topic is compacted, so a retention age that is still in the log hides
+            nothing (C37).
     """
 
     def __init__(self, leader: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:
@@ -24,16 +27,20 @@ class OffsetLocator:
         self._leader = leader
         self._vcid = vcid
         self._fetching = fetching
-        self._start = (-1, 0)  # seq, and the offset of the first message there
-        self._aged = 0  # seq below which all is too old
+        self._start = (-1, 0)  # a seq, and the offset of the first message there
+        self._aged = 0  # everything below this seq has expired
         self._aged_ms = -LOOK_MS
 
     async def start(self, wanted: int = 0) -> int:
-        """Log start: the first offset that log, trims and the channel's own age leave.
+        """Return the log start offset after trims of the log and the channel's own retention.
 
         Args:
-            wanted: an offset that is asked for. Older messages may not be counted yet, and do not matter then.
-        Raises: Refused: GONE; LATER: that first offset is not known yet. OutOfRange.
+            wanted: The offset that a client asks for. Older messages that have no offsets yet are
+                ignored if they lie below it.
+
+        Raises:
+            Refused: GONE, or LATER if the first offset is not known yet.
+            OutOfRange: The log was trimmed during the search.
         """
         fold = self._leader.sequencer.fold
         channel, offsets = fold.vchannels.get(self._vcid), fold.offsets.get(self._vcid)
@@ -55,32 +62,33 @@ class OffsetLocator:
         return max(offsets.start, self._start[1])
 
     async def of_offset(self, offset: int) -> Place:
-        """From which on an offset that is kept is found."""
+        """Return the place from which a scan finds a retained offset."""
         return await self._kept(await self._leader.index.place_of_offset(self._vcid, offset))
 
     async def of_time(self, time_ms: int) -> Place:
-        """Below which no create time reaches ``time_ms``."""
+        """Return a place below which every create time is earlier than ``time_ms``."""
         return await self._kept(await self._leader.index.place_of_time(self._vcid, time_ms))
 
     async def seq_of(self, offset: int) -> int:
-        """The seq of the batch that holds the offset, or the tail."""
+        """Return the seq of the batch that holds the offset, or the tail."""
         return await self._fetching.seq_of(offset, await self.of_offset(offset))
 
     async def _first_from(self, seq: int) -> int:
-        """Offset of the first message in a batch that begins at ``seq`` or later; the end, if there is none."""
+        """Return the first offset in a batch that begins at ``seq`` or later, or else the end."""
         tail = self._leader.sequencer.acked, self._fetching.end
         known = await self._leader.index.offset_from(self._vcid, seq, tail)
         return await self._fetching.first_offset(seq, known)
 
     async def _kept(self, place: Place) -> Place:
-        """It, or the first one that is kept."""
+        """Return ``place``, or the first retained place if it has been trimmed."""
         fold = self._leader.sequencer.fold
         floor = max(self._leader.earliest, fold.vchannels[self._vcid].seq)
         if place[0] >= floor:
             return place
         if self._start[0] >= floor:
             return self._start
-        return max(floor, fold.counted_from), 0  # batches say their offsets there
+        # From there on batches carry their own offsets, so the 0 is never used.
+        return max(floor, fold.counted_from), 0
 
     async def _look_at_age(self) -> None:
         now_ms = self._leader.runtime.monotonic_ms()
@@ -92,7 +100,7 @@ class OffsetLocator:
 
 
 def _not_counted(wanted: int, first: int) -> int:
-    """Offsets below ``first`` are not given yet. Raises: Refused."""
+    """Return ``first``, below which no offsets exist yet. Raise Refused if ``wanted`` is lower."""
     if wanted >= first:
         return first
     text = "the messages from before feature level 2 are being counted: ask again"

@@ -1,4 +1,4 @@
-"""A partition that this node leads: ``kafka.ports.Partition`` over one channel of one life."""
+"""Serves a channel as a Kafka partition. Implements ``kafka.ports.Partition``."""
 
 from __future__ import annotations
 
@@ -37,10 +37,11 @@ T = TypeVar("T")
 
 
 class LedPartition:
-    """See the module. One event loop.
+    """Writes and reads one channel as a partition, during one term and on one event loop.
 
     Args:
-        epoch_base: is added to the term: leader epochs of a name never fall, though it was deleted in between.
+        epoch_base: Is added to the term, so that the leader epoch of a partition never falls, even
+            if its topic is deleted and recreated.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class LedPartition:
         return self._configured == self._leader.reconfigured.get(self.vcid, 0)
 
     def configure(self, topic: VchannelRecord, announced: int) -> None:
-        """Apply the topic's settings, which were read after so many changes were announced."""
+        """Apply topic settings that were read after ``announced`` changes had been announced."""
         if announced >= self._configured:
             self._configured = announced
             self.rules = batch_rules(active_settings(topic.attributes))
@@ -70,29 +71,29 @@ class LedPartition:
 
     @property
     def end(self) -> int:
-        """The end of what is acknowledged, without a proof."""
+        """The high watermark, without a proof of ownership."""
         return self._view.end
 
     def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
-        """Write a batch; its base offset, once it is durable."""
+        """Append a batch. The future resolves to its base offset once it is durable."""
         # An append time is this node's own, but its wall clock may be ahead of its ticks.
         ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
         return self._producing.put(self.vcid, batch, connection, ahead_max_ms)
 
     def throttle_ms(self) -> int:
-        """How long quotas want the next batch to wait."""
+        """Return how long the next batch must wait because of quotas."""
         return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call it when there is more, or this life has ended."""
+        """Call ``on_more`` when there is more to fetch or the leader's term has ended."""
         return self._view.watch(on_more)
 
     def close(self) -> None:
-        """This life has ended, or the channel is deleted: wake all who wait."""
+        """Wake all waiting fetches, because the term has ended or the channel was deleted."""
         self._view.close()
 
     async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:
-        """Batches from the one that holds ``offset`` on. Raises: Refused."""
+        """Return batches, starting with the one that holds ``offset``. Raises: Refused."""
         self._check()
         try:
             start = await self._places.start(offset)
@@ -122,28 +123,28 @@ class LedPartition:
         self._view.remember(found.next, place)
 
     async def start_offset(self) -> int:
-        """The first offset kept. Raises: Refused."""
+        """Return the first retained offset. Raises: Refused."""
         return await self._asked(self._places.start)
 
     async def end_offset(self) -> int:
-        """The end, proven. Raises: Refused."""
+        """Return the high watermark after a proof of ownership (C30). Raises: Refused."""
         self._check()
         end = self._view.end
         await self._prove()
         return end
 
     async def find_time(self, time_ms: int) -> TimedOffset | None:
-        """The first record with that create time or a later one. Raises: Refused."""
+        """Return the first record with that create time or a later one. Raises: Refused."""
         return await self._asked(lambda: self._find_time(time_ms))
 
     async def delete_records(self, before: int) -> int:
-        """Nothing below that offset is shown any more. Raises: Refused."""
+        """Hide the records below ``before`` and return the new log start. Raises: Refused."""
         return await self._asked(lambda: self._delete_records(before))
 
-    # --- inside ---
+    # --- internals ---
 
     async def _asked(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Do it as the leader. Raises: Refused."""
+        """Run ``work`` if this node still leads, and translate its errors into Refused."""
         self._check()
         try:
             return await work()
@@ -168,7 +169,8 @@ class LedPartition:
                         )
             if not found.batches:
                 break
-        await self._leader.prove()  # what is that new may be at a newer owner
+        # A newer leader may have such a record, so prove ownership before denying it (C7).
+        await self._leader.prove()
         return None
 
     async def _delete_records(self, before: int) -> int:
@@ -189,7 +191,7 @@ class LedPartition:
             raise refused(self._leader.refusal)
 
     async def _prove(self) -> None:
-        """Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
+        """Prove ownership. Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
         try:
             await self._leader.prove()
         except refusals.Refused as error:
@@ -197,10 +199,10 @@ class LedPartition:
 
 
 def _times_in(batch: StoredBatch) -> Iterable[tuple[int, int]]:
-    """The offset delta and time of each record."""
+    """Return the offset delta and the time of each record."""
     try:
         return [(record.offset_delta, record.time_ms) for record in unpack(batch.data)]
     except Corrupt:
-        # Its producer sent what we cannot open. With the newest time for all, a consumer that
-        # seeks by time may repeat some of its records, but skips none.
+        # The producer sent a batch that cannot be unpacked. If all its records get the newest time,
+        # a consumer that seeks by time may repeat some of them, but skips none.
         return zip(range(batch.count), repeat(read_head(batch.data).newest_ms))

@@ -1,8 +1,4 @@
-"""Channels as topics of Kafka, whoever leads them: ``kafka.ports.Topics``.
-
-The coordinator reads the record of each topic that is asked for. Where its further partitions lie never changes,
-and is remembered; who leads them is read from the map.
-"""
+"""Presents channels as Kafka topics. Implements ``kafka.ports.Topics``."""
 
 from __future__ import annotations
 
@@ -47,7 +43,7 @@ from woodpecker.streaming.requests import (
     Request,
 )
 
-ANSWER_MS = 15_000  # clients of Kafka give up after 30 s
+ANSWER_MS = 15_000  # Kafka clients give up after 30 s
 MOST_REMEMBERED = 100_000
 LOOK_MS = 50.0
 
@@ -55,20 +51,24 @@ Reply = TypeVar("Reply")
 
 
 async def ask_home(env: Environment, request: GetCommitted) -> CommittedOffsets:
-    """What a consumer group has committed, wherever its home is. Raises: WoodpeckerError."""
+    """Ask a group's coordinator for its committed offsets. Raises: WoodpeckerError."""
     what = f"read the offsets of group {request.group!r}"
     return await ask_owner(env, request.pchannel, request, what)
 
 
 class ChannelTopics:
-    """See the module. One event loop."""
+    """Finds and manages topics through the cluster's coordinator, on one event loop.
+
+    The coordinator reads the record of each requested topic. The pchannels of partitions above 0
+    never change, so they are cached. Leaders come from the routing map.
+    """
 
     def __init__(self, env: Environment) -> None:
         self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
         self._parts: dict[int, list[Channel]] = {}  # by vcid of partition 0
 
     async def list(self) -> Sequence[Topic]:
-        """All that Kafka can name, by name. Raises: Refused."""
+        """Return all topics whose names are valid in Kafka, ordered by name. Raises: Refused."""
         found: list[Channel] = []
         while True:
             request = ListChannels(start_after=found[-1].name if found else "", parts=True)
@@ -81,12 +81,13 @@ class ChannelTopics:
         for channel in found:
             if not channel.topic and is_name(channel.name):
                 names = [partition_name(channel.name, at) for at in range(1, channel.partitions)]
-                if all(name in named for name in names):  # else it is being deleted
+                # A topic that lacks a partition is being deleted.
+                if all(name in named for name in names):
                     topics.append(self._topic(channel, [named[name] for name in names]))
         return topics
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
-        """Those of them that exist. Raises: Refused."""
+        """Return the named topics that exist. Raises: Refused."""
         wanted = [name for name in names if is_name(name)]
         if not wanted:
             return ()
@@ -95,7 +96,7 @@ class ChannelTopics:
         return [self._topic(head, await self._parts_of(head)) for head in heads]
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
-        """Make it, and wait until all partitions are served. Raises: Refused."""
+        """Create a topic and wait until all its partitions are served. Raises: Refused."""
         if not is_name(name):
             raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
         attributes, age_s = repaired(_attributes(settings), _age_s(settings.get(RETENTION)) or None)
@@ -111,17 +112,17 @@ class ChannelTopics:
         return await self._served(made)
 
     async def delete(self, name: str) -> None:
-        """Delete it with all partitions. Raises: Refused."""
+        """Delete a topic with all its partitions. Raises: Refused."""
         request = DeleteChannel(name=name, request=self._env.runtime.token())
         await self._ask(request, f"delete topic {name!r}", changes=True)
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        """So many partitions from now on. Raises: Refused."""
+        """Raise the number of a topic's partitions to ``partitions``. Raises: Refused."""
         request = ChangeChannel(name=name, partitions=partitions)
         return await self._served(await self._ask(request, f"add partitions to {name!r}"))
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        """Change settings; None: back to the default. Raises: Refused."""
+        """Change settings of a topic. None restores the default. Raises: Refused."""
         given = {key: value for key, value in settings.items() if value is not None}
         request = ChangeChannel(
             name=name,
@@ -131,13 +132,13 @@ class ChannelTopics:
         )
         head = await self._ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
-            # During an upgrade the coordinator may be too old to know the rule.
+            # During an upgrade the coordinator may be too old to know the rule (C37).
             attributes, _ = repaired(head.attributes, head.retention_age_s)
             request = ChangeChannel(name=name, retention_age_s=0, attributes=attributes)
             head = await self._ask(request, f"change topic {name!r}")
         return await self._served(head)
 
-    # --- inside ---
+    # --- internals ---
 
     async def _ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
         try:
@@ -146,7 +147,7 @@ class ChannelTopics:
             raise _refused(error) from error
 
     async def _parts_of(self, head: Channel) -> Sequence[Channel]:
-        """Partitions above 0."""
+        """Return the channels of the partitions above 0."""
         if head.partitions == 1:
             return ()
         known = self._parts.get(head.vcid, ())
@@ -177,7 +178,7 @@ class ChannelTopics:
         )
 
     async def _served(self, head: Channel) -> Topic:
-        """When all of its partitions have a leader. Raises: Refused: LEADER_NOT_AVAILABLE."""
+        """Wait until every partition has a leader. Raises: Refused: LEADER_NOT_AVAILABLE."""
         parts, runtime = await self._parts_of(head), self._env.runtime
         until_ms = runtime.monotonic_ms() + self._env.timeout_ms
         while True:
@@ -197,7 +198,7 @@ def _attributes(settings: Mapping[str, str]) -> Attributes:
 
 
 def _age_s(retention_ms: str | None) -> int:
-    """0: for ever. Raises: Refused: INVALID_CONFIG."""
+    """Convert ``retention.ms`` to seconds, where 0 is forever. Raises: Refused: INVALID_CONFIG."""
     try:
         return 0 if retention_ms is None else age_of(retention_ms) or 0
     except ValueError:

@@ -1,9 +1,4 @@
-"""What one life of an owner shows of a channel to Kafka's consumers: where it ends, and where batches lie.
-
-A view is shown what is acknowledged, as a consumer at the tail is. It remembers the newest batches, and for
-consumers behind them the places to which they have come: a fetch whose time ends goes on there. It holds numbers,
-never messages.
-"""
+"""Follows the tail of a channel on behalf of Kafka consumers."""
 
 from __future__ import annotations
 
@@ -18,15 +13,19 @@ from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
-RECENT = 64  # batches of the channel
-PLACES = 64  # of consumers
+RECENT = 64  # how many of the channel's newest batches are remembered
+PLACES = 64  # how many places of lagging consumers are remembered
 
 
 class View:
-    """See the module; a ``Spectator``. One event loop.
+    """Tracks a channel's high watermark and where its batches lie, during one term.
+
+    A view is a ``TailListener`` on the leader's event loop, so it sees each acknowledged batch. It
+    remembers the slots of the newest batches. For lagging consumers it remembers how far their
+    scans got, so that a fetch that ran out of time resumes there. It holds no messages.
 
     Attributes:
-        end: offset after all that is acknowledged.
+        end: The offset after the last acknowledged message.
     """
 
     wants_ticks = False
@@ -35,7 +34,7 @@ class View:
         self.vcid = vcid
         self.end = leader.sequencer.acked_offset(vcid)
         self._recent: deque[tuple[int, int]] = deque(maxlen=RECENT)  # first offset, slot
-        # By offset: from where to look for it.
+        # Maps an offset to the place from which to scan for it.
         self._places: OrderedDict[int, Place] = OrderedDict()
         self._watchers: dict[int, Callable[[], None]] = {}
         self._made = 0
@@ -43,7 +42,7 @@ class View:
         self._number = leader.listeners.join(self)
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
-        """Something of this channel, or of all, was acknowledged."""
+        """Take note of an acknowledged slot, and wake the watchers if it concerns this channel."""
         meta = slot.meta
         if meta is None or meta.column.vcid != self.vcid:
             return
@@ -57,39 +56,39 @@ class View:
         self.tell()
 
     def close(self) -> None:
-        """Nothing is shown any more."""
+        """Stop listening to the tail, and wake the watchers one last time."""
         self._listeners.leave(self, self._number)
         self.tell()
 
     def tell(self) -> None:
-        """Wake all who wait for more."""
+        """Notify all watchers."""
         for watcher in list(self._watchers.values()):
             watcher()
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call it whenever there is more. Returns: how to stop that."""
+        """Call ``on_more`` whenever there is more to fetch. Return a function that stops this."""
         self._made += 1
         number = self._made
         self._watchers[number] = on_more
         return lambda: self._watchers.pop(number, None) and None
 
     def recent(self, offset: int) -> Iterator[int] | None:
-        """Slots of the batches from the one that holds ``offset`` on; None: it is older than what is remembered."""
+        """Return the slots from the batch that holds ``offset`` on, or None if it is too old."""
         recent = self._recent
         if not recent or offset < recent[0][0]:
             return None
-        if offset >= recent[-1][0]:  # mostly
+        if offset >= recent[-1][0]:  # the usual case
             return iter((recent[-1][1],))
         marks = list(recent)
         at = bisect_right(marks, offset, key=lambda mark: mark[0]) - 1
         return iter([slot for _, slot in marks[at:]])
 
     def place_of(self, offset: int) -> Place:
-        """From which on ``offset`` is found, left by ``remember``; else seq 0."""
+        """Return the place that ``remember`` stored for ``offset``, or else seq 0."""
         return self._places.get(offset, (0, 0))
 
     def remember(self, offset: int, place: Place) -> None:
-        """The batch that holds ``offset`` begins there or later."""
+        """Remember that the batch with ``offset`` begins at ``place`` or later."""
         self._places[offset] = place
         self._places.move_to_end(offset)
         if len(self._places) > PLACES:

@@ -1,4 +1,4 @@
-"""The requests we know, by key: their messages, and the versions we take and offer."""
+"""The supported Kafka APIs by key, with their messages and versions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from woodpecker.kafka.wire import topics_api as topics
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """One request. ``offered``: the lowest version that clients are told, where it is not the lowest taken."""
+    """Describes one API. Versions ``first`` to ``last`` are accepted.
+
+    ``offered`` is the lowest version that is advertised to clients, if it differs from ``first``.
+    """
 
     key: int
     name: str
@@ -29,8 +32,9 @@ API_VERSIONS = 18
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36
 
-# librdkafka before 2.11.1 looks for single versions: Produce 3 and 7, Fetch 4 and 10, ListOffsets 1, OffsetFetch 1,
-# OffsetCommit 2, and 0 of the groups' and of InitProducerId. It compresses only where Produce begins at 0.
+# librdkafka before 2.11.1 looks for specific versions: Produce 3 and 7, Fetch 4 and 10, ListOffsets
+# 1, OffsetFetch 1, OffsetCommit 2, and version 0 of the group APIs and of InitProducerId. It
+# compresses only if the advertised versions of Produce begin at 0.
 _ALL = (
     Api(0, "Produce", records.ProduceRequest, records.ProduceResponse, 3, 8, offered=0),
     Api(1, "Fetch", records.FetchRequest, records.FetchResponse, 4, 11),

@@ -1,4 +1,4 @@
-"""Frames: how requests and answers lie on a connection."""
+"""Reads and writes the frames of Kafka's protocol: a length, a header and a message."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
 from woodpecker.kafka.wire.tables import Frame, Malformed, Part, encode, reader, writer
 
 SIZE = struct.Struct(">i")
-_HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client's name
+_HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client id
 _CORRELATION = struct.Struct(">ii")
 
 
 class UnknownVersion(Malformed):
-    """A request or a version of it that was not offered: the answer to it has no form."""
+    """Reports an API key or version that is not supported, so no response can be encoded."""
 
 
 class Request(Struct, frozen=True, kw_only=True):
-    """One request, read whole.
+    """Holds one parsed request.
 
     Attributes:
-        body: None where only the versions offered can be answered.
-        too_large: why the records of a Produce request were discarded; "": they were not.
+        body: None for an unknown version of ApiVersions, which still gets the supported versions.
+        too_large: Why the records of a Produce request were discarded, or "" if they were not.
     """
 
     api: Api
@@ -37,7 +37,7 @@ class Request(Struct, frozen=True, kw_only=True):
 
 
 def read_request(data: memoryview) -> Request:
-    """A frame without its length. Raises: Malformed, UnknownVersion."""
+    """Parse a frame without its length prefix. Raises: Malformed, UnknownVersion."""
     frame = Frame(data)
     key, version, correlation, size = _HEAD.unpack(frame.take(_HEAD.size))
     client = "" if size == -1 else str(frame.take(size), "utf-8", "replace")
@@ -52,7 +52,7 @@ def read_request(data: memoryview) -> Request:
 
 
 def write_response(request: Request, body: object) -> list[Part]:
-    """The frame of an answer, in parts."""
+    """Encode the frame of a response as a list of parts."""
     version = max(request.version, 0)
     parts: list[Part] = [b""]
     writer(request.api.response, version)(parts, body)
@@ -62,7 +62,7 @@ def write_response(request: Request, body: object) -> list[Part]:
 
 
 def write_request(key: int, version: int, correlation: int, client: str, body: object) -> bytes:
-    """The frame of a request, as a client sends it."""
+    """Encode the frame of a request, as a client sends it."""
     name = client.encode()
     parts = encode(body, version)
     head = _HEAD.pack(key, version, correlation, len(name)) + name
@@ -70,7 +70,7 @@ def write_request(key: int, version: int, correlation: int, client: str, body: o
 
 
 def versions_offered(request: Request) -> ApiVersionsResponse:
-    """What we speak. To a version that we do not know, in the form of version 0 (KIP-511)."""
+    """Build the ApiVersions response. An unknown version is answered in version 0 (KIP-511)."""
     ranges = [
         ApiRange(
             api_key=api.key,

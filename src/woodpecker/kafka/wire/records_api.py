@@ -1,4 +1,7 @@
-"""Produce, Fetch, ListOffsets, OffsetForLeaderEpoch, InitProducerId: what moves records, and finds them."""
+"""The messages of the APIs that write, read, find and delete records.
+
+These are Produce, Fetch, ListOffsets, OffsetForLeaderEpoch, InitProducerId and DeleteRecords.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ class ProducePartitionResponse:
     index: Int32
     error_code: Int16 = 0
     base_offset: Int64 = -1
-    log_append_time_ms: Int64 = -1  # the client's own time counts
+    log_append_time_ms: Int64 = -1  # -1 means that the producer's timestamps apply
     log_start_offset: Int64 = since(5, default=-1)
     record_errors: Sequence[RecordError] = since(8, default=())
     error_message: Text | None = since(8, default=None)

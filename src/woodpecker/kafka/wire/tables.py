@@ -1,11 +1,12 @@
-"""Messages of Kafka's protocol as tables: a class with a field for each member, in the order of the wire.
+"""Builds encoders and decoders for Kafka's messages from their class definitions.
 
-Only the *non-flexible* versions: numbers in network order, texts and arrays with their length before them.
-``since`` says from which version on a member is there. ``reader`` and ``writer`` make the functions for one
-version of a message, once.
+A message is a class whose fields are in wire order, and ``since`` says which versions have a field.
+``reader`` and ``writer`` build the functions for one version of a message and cache them. Only
+non-flexible versions are supported: numbers are big-endian, and strings and arrays follow their
+length.
 
-What comes from a client is hostile until it is read: a length beyond the frame, or more elements than a frame may
-have, is ``Malformed``, before anything is allocated for it.
+Input from clients is not trusted. A length beyond the frame, or more elements than a frame may
+have, raises ``Malformed`` before any memory is allocated for it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ Bool = Annotated[bool, "?"]
 Text = Annotated[str, "text"]
 Blob = Annotated[bytes, "blob"]
 
-ELEMENTS_MAX = 500_000  # of all arrays of a frame together
+ELEMENTS_MAX = 500_000  # in all arrays of a frame together
 FIXED = frozenset("bhiq?")
 
 Part = bytes | bytearray | memoryview
@@ -38,11 +39,11 @@ Write = Callable[[list[Part], Any], None]
 
 
 class Malformed(Exception):
-    """These bytes are not the message they should be."""
+    """Reports that bytes cannot be parsed as the expected message."""
 
 
 class Frame:
-    """The bytes of one message, and how far they are read."""
+    """Holds the bytes of one message and the read position in them."""
 
     __slots__ = ("at", "data", "elements")
 
@@ -52,7 +53,7 @@ class Frame:
         self.elements = 0
 
     def take(self, size: int) -> memoryview:
-        """The next so many bytes. Raises: Malformed: there are not so many."""
+        """Consume and return the next ``size`` bytes, or raise Malformed if there are fewer."""
         begin = self.at
         end = begin + size
         if size < 0 or end > len(self.data):
@@ -61,7 +62,7 @@ class Frame:
         return self.data[begin:end]
 
     def count(self, size: int) -> int:
-        """So many elements follow. Raises: Malformed: there cannot be."""
+        """Return an array's length after validating it, or raise Malformed if it is too large."""
         self.elements += size
         left = len(self.data) - self.at
         if size > left or self.elements > ELEMENTS_MAX:
@@ -71,12 +72,12 @@ class Frame:
 
 @dataclass_transform(kw_only_default=True)
 def message(cls: type[T]) -> type[T]:
-    """Make a class a message: its members by name, in the order of the wire."""
+    """Turn a class into a message whose fields are keyword-only and in wire order."""
     return dataclass(slots=True, kw_only=True)(cls)
 
 
-def since(first: int, default: object = MISSING, *, until: int = 99) -> Any:  # noqa: ANN401  any member's
-    """A member that versions ``first`` to ``until`` have; in others it is ``default``."""
+def since(first: int, default: object = MISSING, *, until: int = 99) -> Any:  # noqa: ANN401
+    """Declare a field that versions ``first`` to ``until`` have. Others get ``default``."""
     if default is MISSING:
         return field(metadata={"versions": (first, until)})
     return field(default=default, metadata={"versions": (first, until)})
@@ -86,7 +87,7 @@ def since(first: int, default: object = MISSING, *, until: int = 99) -> Any:  # 
 
 
 def reader(cls: type[T], version: int) -> Callable[[Frame], T]:
-    """Reads that version of the message, and raises Malformed. Made once."""
+    """Return the cached decoder for one version of a message. The decoder raises Malformed."""
     known = _readers.get((cls, version))
     if known is None:
         known = _readers[cls, version] = _make_reader(cls, version)
@@ -115,7 +116,7 @@ def _make_reader(cls: type[T], version: int) -> Callable[[Frame], T]:
 
 
 def decode(cls: type[T], version: int, data: memoryview) -> T:
-    """A whole message from its bytes; what follows it is ignored, as Kafka does. Raises: Malformed."""
+    """Decode a message and ignore trailing bytes, as Kafka does. Raises: Malformed."""
     return reader(cls, version)(Frame(data))
 
 
@@ -187,7 +188,7 @@ _READ_BY_KIND: dict[str, Read] = {
 
 
 def writer(cls: type[T], version: int) -> Callable[[list[Part], T], None]:
-    """Adds the bytes of that version of the message to a list of parts. Made once."""
+    """Return the cached encoder for one version of a message. It appends to a list of parts."""
     known = _writers.get((cls, version))
     if known is None:
         known = _writers[cls, version] = _make_writer(cls, version)
@@ -208,14 +209,14 @@ def _make_writer(cls: type[T], version: int) -> Callable[[list[Part], T], None]:
 
 
 def encode(value: object, version: int) -> list[Part]:
-    """The bytes of a message, in parts."""
+    """Encode a message as a list of parts."""
     out: list[Part] = []
     writer(type(value), version)(out, value)
     return out
 
 
 def _write_run(kinds: Sequence[Any]) -> Write:
-    """For one member, or for a tuple of neighbours of fixed size."""
+    """Build the encoder for one field, or for a tuple of adjacent fields of fixed size."""
     if len(kinds) == 1:
         return _write_one(kinds[0])
     pack = struct.Struct(">" + "".join(kinds)).pack
@@ -273,7 +274,7 @@ def _write_array(element: Any) -> Write:  # noqa: ANN401
 
 
 def _runs(cls: type, version: int) -> list[tuple[list[str], list[Any]]]:
-    """The members of a version by name and kind; neighbours of fixed size are one run."""
+    """Return the names and kinds of a version's fields. Adjacent fixed-size fields form one run."""
     hints = typing.get_type_hints(cls, include_extras=True)
     runs: list[tuple[list[str], list[Any]]] = []
     for member in fields(cls):
@@ -289,7 +290,7 @@ def _runs(cls: type, version: int) -> list[tuple[list[str], list[Any]]]:
 
 
 def members(cls: type, version: int) -> list[str]:
-    """Names of the members that this version has, in the order of the wire."""
+    """Return the names of the fields that this version has, in wire order."""
     return [member.name for member in fields(cls) if _is_in(member, version)]
 
 
@@ -302,8 +303,12 @@ def _is_fixed(kind: Any) -> bool:  # noqa: ANN401
     return isinstance(kind, str) and kind in FIXED
 
 
-def _kind(hint: Any, version: int) -> Any:  # noqa: ANN401  of a type as it was written
-    """``"q"``, ``"text"``, ``(Message, version)`` or ``("array", kind)``; ``?``: it may be null."""
+def _kind(hint: Any, version: int) -> Any:  # noqa: ANN401  any type annotation
+    """Translate a field's annotation into its wire kind.
+
+    A kind is a code such as ``"q"`` or ``"text"``, ``(Message, version)`` or ``("array", kind)``. A
+    trailing ``?`` means that the value may be null.
+    """
     origin = typing.get_origin(hint)
     if origin in (Union, types.UnionType):
         inner = next(arg for arg in typing.get_args(hint) if arg is not type(None))
