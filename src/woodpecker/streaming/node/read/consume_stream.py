@@ -1,8 +1,4 @@
-"""Consume streams: one per client and pchannel, with any number of consumers on it.
-
-Consumers send by themselves (``consumer.py``); here frames are received, and Progress is told: once for the
-whole stream where it can be, and for those who are behind one by one.
-"""
+"""The server side of a Consume stream."""
 
 from __future__ import annotations
 
@@ -24,31 +20,35 @@ from woodpecker.streaming.node.read.starts import begin_of, channel_of
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.ports import Stream
 
-LEAST_CREDIT_BYTES = 16 << 10  # of a consumer, however many there are
-MOST_BACKLOG = 10_000  # frames
+LEAST_CREDIT_BYTES = 16 << 10  # the credit available to a consumer even if the stream has none left
+MOST_BACKLOG = 10_000  # with more frames than this in the outbox, Progress is dropped
 FULL_MS = 1_000
 _log = logging.getLogger("woodpecker.streaming")
 
-PROGRESS_MS = 1000.0  # without data, everybody hears this often
+PROGRESS_MS = 1000.0  # the interval of Progress frames when no data flows
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Place:
-    """One consumer of the stream; ``consumer`` None: it is about to begin."""
+    """The state of one consumer on the stream. ``consumer`` is None while it is starting."""
 
     wish: frames.Subscribe
-    counted: str  # for quotas
+    counted: str  # the name under which quotas count it
     consumer: Consumer | None = None
     task: asyncio.Task[None] | None = None
-    seat: int = 0  # in the audience
-    credit: int = 0  # that came before it began
-    told: int = -1  # messages sent when Progress was told last
-    seen: int = 0  # messages sent when looked at last
-    position: Position = field(default=Position(-1))  # told last
+    seat: int = 0  # its number in the leader's TailListeners
+    credit: int = 0  # credit that arrived before it started
+    told: int = -1  # messages sent as of the last round of Progress
+    seen: int = 0  # messages sent as of the last poll
+    position: Position = field(default=Position(-1))  # the last position reported
 
 
 class Consumption:
-    """One Consume stream on the life that serves it."""
+    """Serves one Consume stream, which carries any number of one client's consumers of a pchannel.
+
+    Each ``Consumer`` sends its own data. This class receives the client's frames and reports
+    Progress: in one frame for all consumers at the tail, and separately for each one that lags.
+    """
 
     def __init__(
         self, leader: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
@@ -58,10 +58,10 @@ class Consumption:
         self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
         self._outbox: Outbox[frames.ConsumeDown] = Outbox(stream)
         self._places: dict[int, _Place] = {}
-        self._credit_bytes = 0  # of all of them
+        self._credit_bytes = 0  # the sum over all consumers
         self._told_ms = leader.runtime.monotonic_ms()
         self._telling: asyncio.Task[None] | None = None
-        self._is_quick = False  # somebody asked for signals of time, or ends by them
+        self._is_quick = False  # True once a consumer wants tick signals or has an end bound
 
     async def run(self) -> None:
         """Serve until the stream ends."""
@@ -79,21 +79,21 @@ class Consumption:
             await cancel_and_wait(receiving, self._telling)
             await self._end_all()
 
-    # --- what the life says ---
+    # --- notifications from the leader ---
 
     def leave(self, last: frames.Moved) -> None:
-        """The life has ended."""
+        """End the stream because the leader has stopped."""
         self._outbox.end(last, frames.Closed())
 
     def tell_rate(self, rate_bytes_s: int) -> None:
-        """Of no concern to consumers."""
+        """Do nothing, because the produce rate does not concern consumers."""
 
     # --- receiving ---
 
     async def _receive(self) -> None:
         try:
             await self._receive_all()
-        except Refused:  # the client has gone
+        except Refused:  # the client has disconnected
             self._outbox.end()
         except Exception:  # noqa: BLE001  the log says why, the client sees a cut
             _log.exception("a Consume stream of %s failed", self._leader.name)
@@ -105,7 +105,8 @@ class Consumption:
         while (frame := await self._stream.receive()) is not None:
             match frame:
                 case frames.Subscribe():
-                    await self._outbox.wait_below(most_bytes)  # the client has to read, too
+                    # A client that does not read its responses must not make the outbox grow.
+                    await self._outbox.wait_below(most_bytes)
                     leader = self._leader
                     await self._channel_authorizer.look_up(
                         leader.context.records, leader.sequencer.fold, frame.vcid
@@ -135,7 +136,8 @@ class Consumption:
         if refusal is not None:
             self._outbox.put(frames.ConsumerRefused(consumer=wish.consumer, refusal=refusal))
             return
-        # of what the client would take, no more than is left for all: the node may always send less
+        # Cap the credit at what the stream has left. The node may always send less than the client
+        # allows.
         left = self._leader.settings.stream_credit_bytes - self._credit_bytes
         granted = min(wish.credit_bytes, max(left, LEAST_CREDIT_BYTES))
         wish = replace(wish, credit_bytes=granted)
@@ -147,7 +149,7 @@ class Consumption:
         place.task = self._leader.runtime.spawn(self._begin(place), name)
 
     def _look_again(self) -> None:
-        """Rights have changed: who may read no longer is told so."""
+        """After permissions have changed, refuse the consumers that may no longer read."""
         for place in list(self._places.values()):
             refusal = self._may_read(place.wish.vcid)
             if refusal is None:
@@ -193,7 +195,8 @@ class Consumption:
             channel = await channel_of(leader, wish.vcid)
             begin = await begin_of(leader, channel, wish.start)
             if wish.stop.form is EndForm.TAIL:
-                await leader.prove()  # a replaced owner's tail would end it too early
+                # A replaced leader's tail would end the consumer too early.
+                await leader.prove()
         except Refused as error:
             self._refuse(place, error.refusal)
             return
@@ -259,7 +262,7 @@ class Consumption:
     # --- progress ---
 
     def _tell_from_now_on(self) -> None:
-        """(Again) at the pace that is wanted now."""
+        """Start or restart the task that reports progress, at the interval that is needed now."""
         if self._telling is not None:
             self._telling.cancel()
         name = "progress of a Consume stream"
@@ -285,7 +288,7 @@ class Consumption:
                 consumer.check_stop(signal)
 
     def _is_idle(self) -> bool:
-        """Whether nothing was sent since the last look."""
+        """Return whether no consumer has sent anything since the previous call."""
         is_idle = True
         for place in self._places.values():
             if place.consumer is not None and place.seen != place.consumer.sent:
@@ -293,7 +296,7 @@ class Consumption:
         return is_idle
 
     def _tell(self) -> None:
-        """Progress for all who have been sent everything, and for others who got no data since the last time."""
+        """Send Progress for consumers at the tail, and for others that were sent no new data."""
         self._told_ms = self._leader.runtime.monotonic_ms()
         begun = [p for p in self._places.values() if p.consumer is not None]
         current, tick, position = [], self._leader.signal(), self._leader.position
@@ -318,7 +321,8 @@ class Consumption:
 
     def _put_progress(self, position: Position, tick: int, consumers: tuple[int, ...]) -> None:
         if self._outbox.backlog > MOST_BACKLOG:
-            return  # the client does not read: it need not hear how nothing happens
+            # The client is not reading, and more Progress frames would only fill the outbox.
+            return
         self._outbox.put(
             frames.Progress(
                 position=position,

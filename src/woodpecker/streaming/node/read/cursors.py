@@ -1,7 +1,8 @@
-"""Cursors of subscriptions, written by the node on behalf of their holder. ``core/cursors.py`` has the rules.
+"""Reads and writes the cursors of subscriptions on behalf of the consumers that hold them.
 
-A subscription is a cursor of the log, named ``<vcid>.<name>``, whose position is ``low`` of what is done: it
-holds retention. All else lies in its data, and is changed by compare-and-swap on it.
+``core/cursors.py`` has the rules. A subscription is a cursor of the log named ``<vcid>.<name>``.
+Its position is the ``low`` of the subscription's ``done``, which holds back retention. All other
+state is in the cursor's data and is changed by compare-and-swap on that data.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ TRIES = 16
 
 
 async def open_cursor(serving: Serving, request: requests.OpenCursor) -> requests.CursorState:
-    """See ``requests.OpenCursor``. Raises: Refused, WoodpeckerError."""
+    """Return a subscription's state. With ``attach``, create it if needed and become its holder.
+
+    Raises: Refused, WoodpeckerError.
+    """
     channel = await channel_of(serving, request.vcid)
     name = _name(request.vcid, request.cursor)
     if not request.attach:
@@ -34,11 +38,12 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
             start = start or await _start_of(serving, channel, request)
             cursor = await serving.log.cursor(name, start=start.low)
         found = _record_of(cursor) if cursor.data else None
-        if found is None and start is None:  # made by somebody who then died
+        # A cursor without data was created by a request that failed before it wrote the record.
+        if found is None and start is None:
             start = await _start_of(serving, channel, request)
         wanted = attached(
             found,
-            start=start or Position(0),  # of no meaning when it is there
+            start=start or Position(0),  # ignored if the record exists
             holder=request.holder,
             nonce=request.nonce,
             where=request.where,
@@ -51,13 +56,14 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
 
 
 async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> requests.CursorState:
-    """See ``requests.CommitCursor``. Raises: Refused, WoodpeckerError."""
+    """Store a subscription's progress or reset it. Raises: Refused, WoodpeckerError."""
     await channel_of(serving, request.vcid)
     if len(request.ranges) > serving.settings.cursor_ranges:
         text = f"{len(request.ranges)} ranges; allowed are {serving.settings.cursor_ranges}"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     if request.done.seq > serving.sequencer.acked:
-        await serving.prove()  # a replaced owner knows less than was delivered
+        # A replaced leader's log may end before what its successor has delivered.
+        await serving.prove()
     if not 0 <= request.done.seq <= serving.sequencer.acked or request.done.low > request.done.seq:
         text = f"{request.done} is no place in this log, which ends at {serving.sequencer.acked}"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
@@ -79,7 +85,7 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
 
 
 async def list_cursors(serving: Serving, request: requests.ListCursors) -> requests.CursorList:
-    """See ``requests.ListCursors``. Raises: WoodpeckerError."""
+    """List the subscriptions of one channel, or of all if vcid is 0. Raises: WoodpeckerError."""
     found = []
     for cursor in await serving.log.cursors():
         vcid = vcid_of(cursor)
@@ -90,7 +96,7 @@ async def list_cursors(serving: Serving, request: requests.ListCursors) -> reque
 
 
 async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> requests.Done:
-    """See ``requests.DeleteCursor``. Raises: WoodpeckerError."""
+    """Delete a subscription if it exists. Raises: WoodpeckerError."""
     try:
         await (await _find(serving.log, request)).delete()
     except Refused as error:
@@ -115,7 +121,7 @@ async def _find(log: Log, request: _Named) -> Cursor:
 
 
 async def _write(cursor: Cursor, wanted: CursorRecord) -> bool:
-    """Write the record; False: it was changed meanwhile."""
+    """Write the record, or return False if somebody else changed the cursor first."""
     data = encode_cursor(wanted)
     try:
         await cursor.commit(wanted.low, data=data, expect=cursor.data)
@@ -135,7 +141,7 @@ def _name(vcid: int, name: str) -> str:
 
 
 def vcid_of(cursor: Cursor) -> int | None:
-    """The channel of a subscription; None: it is not one."""
+    """Return the channel of a subscription, or None if the cursor is not a subscription."""
     vcid, _, name = cursor.name.partition(".")
     return int(vcid) if name and vcid.isdecimal() else None
 

@@ -1,4 +1,4 @@
-"""One log batch as consumers take it: facts and messages, out of the tail or out of the log."""
+"""A batch as consumers see it, whether it comes from the tail buffer or from the log."""
 
 from __future__ import annotations
 
@@ -13,16 +13,19 @@ from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Rec
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 
-ENTRY_OVERHEAD_BYTES = 64  # what an entry costs besides its bytes, about
-PAIR_OVERHEAD_BYTES = 16  # and a property
+ENTRY_OVERHEAD_BYTES = 64  # the approximate cost of an entry beyond its own bytes
+PAIR_OVERHEAD_BYTES = 16  # the same for a property
 
 
 class LogBatch:
-    """A batch; of one that was read, messages are taken apart when first asked for, once for all readers.
+    """The metadata and messages of one batch.
+
+    The messages of a batch that was read from the log are decoded on first use, once for all
+    readers.
 
     Attributes:
-        facts: what it says of itself.
-        size_bytes: what it costs to hold, and takes of a consumer's credit.
+        meta: the batch metadata.
+        size_bytes: the memory that it occupies, which is also the consumer credit that it uses.
     """
 
     __slots__ = ("_batch", "_messages", "meta", "size_bytes")
@@ -40,13 +43,13 @@ class LogBatch:
         self._batch = batch
 
     def at_offset(self, offset: int) -> LogBatch:
-        """The same with an offset: it is from before offsets were counted."""
+        """Return a copy with ``offset`` set, for a batch written before offsets were counted."""
         column = structs.replace(self.meta.column, offset=offset)
         return LogBatch(structs.replace(self.meta, column=column), self.size_bytes, self.messages)
 
     @property
     def messages(self) -> Messages:
-        """Its messages, one per entry. Raises: Corrupt."""
+        """The messages, one per log entry. Raises: Corrupt."""
         if self._messages is None:
             assert self._batch is not None
             self._messages = _messages_of(self._batch, self.meta)
@@ -56,19 +59,19 @@ class LogBatch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ephemeral:
-    """Messages that are never written: shown to those who are there."""
+    """Messages that are never written and reach only the consumers connected at the time."""
 
     vcid: int
     tick: int
-    seq: int  # of the next entry when they came: they stand before it
+    seq: int  # the seq of the entry that follows them in the log
     messages: Messages
     size_bytes: int
 
 
 def pieces_of(batch: Batch, name: str) -> Iterator[LogBatch]:
-    """The log batches that reach into ``batch``; the first one may have begun before it.
+    """Yield the log batches that overlap ``batch``. The first may have begun before it.
 
-    Raises: Corrupt; InvalidRequest: written by a newer version, and not to be passed over.
+    Raises: Corrupt; InvalidRequest if a newer version wrote a batch that must not be skipped.
     """
     ticks = batch.timestamps_us
     for column in batch.columns:
@@ -84,7 +87,7 @@ def pieces_of(batch: Batch, name: str) -> Iterator[LogBatch]:
 
 
 def size_of_meta(meta: BatchMeta) -> int:
-    """About what a batch takes, without a look at its payloads."""
+    """Estimate the size of a batch from its metadata, without touching its payloads."""
     body = meta.column.body
     return meta.count * ENTRY_OVERHEAD_BYTES + (
         body.size_bytes if isinstance(body, Data | Records) else 0
@@ -92,7 +95,7 @@ def size_of_meta(meta: BatchMeta) -> int:
 
 
 def size_of(messages: Messages) -> int:
-    """Bytes of payloads, keys and properties, and what properties cost besides."""
+    """Return the bytes of payloads, keys and properties, including the overhead of properties."""
     size = sum(map(len, messages.payloads))
     if messages.keys:
         size += sum(map(len, messages.keys))
@@ -100,7 +103,7 @@ def size_of(messages: Messages) -> int:
 
 
 def size_of_pairs(pairs: Properties) -> int:
-    """What the properties of one message cost."""
+    """Return the size of one message's properties, including their overhead."""
     return sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
 
 
@@ -125,6 +128,6 @@ def _messages_of(batch: Batch, meta: BatchMeta) -> Messages:
 
 
 def type_of(meta: BatchMeta) -> str:
-    """The type of all messages of the batch that do not name their own."""
+    """Return the type of those messages in the batch that have no type of their own."""
     body = meta.column.body
     return body.type if isinstance(body, Data | Broadcast) else ""

@@ -1,7 +1,7 @@
-"""From what an assembly delivers to Data frames: filtered, cut at the end bound, as far as credit goes.
+"""Turns deliveries into Data frames, applying the consumer's filter, end bound and credit.
 
-Plain batches without filter are passed on as they are; only where something must be chosen is each message
-looked at.
+A plain batch without a filter is passed on unchanged. Single messages are inspected only when some
+of them must be selected.
 """
 
 from __future__ import annotations
@@ -29,10 +29,14 @@ from woodpecker.streaming.unpacking import unpacked
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
-    """Messages on their way to one consumer, in columns. ``packed``: so many, in one batch of Kafka; 0: it is none."""
+    """Messages on their way to one consumer, stored in columns.
+
+    Attributes:
+        packed: the number of messages if they are packed in one Kafka record batch, otherwise 0.
+    """
 
     seqs: Sequence[int]
-    indexes: Sequence[int]  # empty: all 0
+    indexes: Sequence[int]  # empty if all indexes are 0
     ticks: Sequence[int]
     messages: Messages
     cost_bytes: int
@@ -43,11 +47,11 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
 
     @property
     def count(self) -> int:
-        """How many messages."""
+        """The number of messages, including those inside a packed batch."""
         return self.packed or len(self.seqs)
 
     def frame(self, consumer: int) -> Data:
-        """As a frame."""
+        """Build the Data frame for a consumer."""
         return Data(
             consumer=consumer,
             seqs=self.seqs,
@@ -62,7 +66,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         )
 
     def split(self, credit_bytes: int) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
-        """What fits in ``credit_bytes``, and the rest."""
+        """Split into the messages that fit in ``credit_bytes`` and the rest."""
         if self.cost_bytes <= credit_bytes:
             return self, None
         costs = list(accumulate(_costs(self.messages), initial=0))
@@ -70,7 +74,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         return self.divide(fitting, costs[fitting])
 
     def first(self) -> tuple[OutgoingBatch, OutgoingBatch | None]:
-        """Its first message, whatever it costs, and the rest."""
+        """Split into the first message, whatever its size, and the rest."""
         head, rest = self.divide(1, next(_costs(self.messages)))
         assert head is not None
         return head, rest
@@ -78,7 +82,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
     def divide(
         self, count: int, cost_bytes: int
     ) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
-        """The first ``count`` messages, which cost ``cost_bytes``, and the rest."""
+        """Split into the first ``count`` messages, which cost ``cost_bytes``, and the rest."""
         if count == 0:
             return None, self
         if count == len(self.seqs):
@@ -103,9 +107,15 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
 def outgoing_of(
     delivery: Delivery[LogBatch], where: Where, stop: Stop, *, unpacks: bool = False
 ) -> OutgoingBatch | None:
-    """What of a delivery goes out; all of its pieces have content. None: nothing. Raises: Corrupt.
+    """Return the messages of a delivery that the consumer receives, or None if there are none.
 
-    ``unpacks``: the client takes batches of Kafka as they are, where nothing must be chosen.
+    Every batch of the delivery must have its content loaded.
+
+    Args:
+        unpacks: the client can unpack Kafka record batches, so they are sent as stored unless
+            messages must be selected.
+
+    Raises: Corrupt.
     """
     if unpacks and where == ANYTHING and stop.form is EndForm.NEVER and not delivery.skip:
         packed = _packed(delivery)
@@ -136,7 +146,7 @@ def outgoing_of(
 
 
 def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
-    """A record batch as it lies in the log; None: it is none."""
+    """Return a Kafka record batch as it is stored, or None if the delivery is not one."""
     (piece, *_) = delivery.pieces
     if not isinstance(piece.meta.column.body, Records) or piece.content is None:
         return None
@@ -153,12 +163,12 @@ def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
 
 
 def cost_of(messages: Messages) -> int:
-    """What messages take of a consumer's credit."""
+    """Return how much of a consumer's credit the messages use."""
     return size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages)
 
 
 def _costs(messages: Messages) -> Iterator[int]:
-    """The same of each message."""
+    """Return the credit that each message uses."""
     costs = map(add, map(len, messages.payloads), repeat(ENTRY_OVERHEAD_BYTES))
     if messages.keys:
         costs = map(add, costs, map(len, messages.keys))
@@ -168,7 +178,7 @@ def _costs(messages: Messages) -> Iterator[int]:
 
 
 def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
-    """All of a delivery, unfiltered."""
+    """Return all messages of a delivery, unfiltered."""
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
     if isinstance(delivery.pieces[0].meta.column.body, Records):
         messages = unpacked(contents[0].messages.payloads[0])
@@ -194,7 +204,7 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
 
 
 def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
-    """How many of the messages lie before the end bound."""
+    """Return how many of the messages lie before the end bound."""
     count = len(outgoing.seqs)
     match stop.form:
         case EndForm.POSITION if outgoing.seqs[-1] >= stop.value:

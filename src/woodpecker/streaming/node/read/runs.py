@@ -1,8 +1,4 @@
-"""Reading a pchannel's log for consumers that are behind: in runs of some MiB, each fetched once.
-
-Consumers on the same way share what was read: a run is fetched by one reader whoever asks, and kept as long
-as the node's budget lasts. Nobody waits for a slower sharer: a run does not know who reads it.
-"""
+"""Reads a pchannel's log for lagging consumers, in shared runs of a few MiB."""
 
 from __future__ import annotations
 
@@ -24,21 +20,21 @@ from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.tail import TailBudget
 
 RUN_BYTES = 2 << 20
-CACHE_BYTES = 32 << 20  # kept of one log, of the node's budget
-PIECE_OVERHEAD_BYTES = 1_000  # what a log batch costs besides its entries, measured
+CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may use
+PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
 OPEN_READERS = 8
-FETCHES = 8  # at once
+FETCHES = 8  # the most fetches that run at once
 ANY_SPAN = 1 << 62
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """All log batches that hold a seq from ``first`` up to ``end``; the first one may begin before."""
+    """The log batches that cover seqs ``first`` up to ``end``. The first may begin earlier."""
 
     first: int
     end: int
     pieces: Sequence[LogBatch]
-    size_bytes: int  # what it costs to hold
+    size_bytes: int  # the memory that it occupies
     content_bytes: int = 0
     # Both are filled by the first call of ``of``.
     by_vcid: dict[int, list[LogBatch]] = field(default_factory=dict)
@@ -59,7 +55,10 @@ class Run:
         return sorted([*own, *_since(self.grants, seq)], key=_seq_of) if self.grants else own
 
     def holding(self, seq: int) -> LogBatch:
-        """The batch that holds ``seq``. Raises: Corrupt: somebody else wrote into this log."""
+        """Return the batch that contains ``seq``.
+
+        Raises: Corrupt: something other than the streaming service wrote into this log.
+        """
         at = bisect_right(self.pieces, seq, key=_seq_of) - 1
         if at < 0 or seq >= self.pieces[at].meta.end:
             where = f"seq {seq}"
@@ -77,29 +76,37 @@ def _since(batches: list[LogBatch], seq: int) -> list[LogBatch]:
 
 
 class Runs:
-    """Runs of one log, shared by all consumers of one owner's life. Close it."""
+    """Fetches and caches the runs of one log for all consumers of a leader. Close it after use.
+
+    A run is fetched once, however many consumers ask for it, and is kept while the node's budget
+    allows. A run does not track its readers, so no consumer waits for a slower one.
+    """
 
     def __init__(self, log: Log, runtime: Runtime, budget: TailBudget) -> None:
-        self.size_bytes = 0  # of those kept
-        self.used_bytes: dict[
-            int, tuple[int, int]
-        ] = {}  # by vcid: read for it, and its own of that
+        self.size_bytes = 0  # the size of the cached runs
+        # By vcid: the bytes read for the channel, and how many of them were its own.
+        self.used_bytes: dict[int, tuple[int, int]] = {}
         self._log = log
         self._runtime = runtime
         self._budget = budget
         self._number = budget.join(self)
         self._kept: OrderedDict[int, Run] = OrderedDict()  # by first seq, least recently used first
         self._fetching: dict[int, asyncio.Task[Run]] = {}
-        self._span = ANY_SPAN  # seqs in the run that was read last
+        self._span = ANY_SPAN  # the number of seqs in the most recently read run
         self._readers: OrderedDict[int, BatchReader] = OrderedDict()  # by the seq they read next
         self._turns = asyncio.Semaphore(FETCHES)
         self._is_closed = False
 
     async def at(self, seq: int, visible: int) -> Run:
-        """A run that begins at ``seq``, or holds it; ``visible``: all below can be read, and ``seq`` is.
+        """Return a run that begins at ``seq`` or contains it.
 
-        Raises: OutOfRange: trimmed. NotFound, Corrupt, Unavailable, InvalidRequest (a newer format).
-        Cancellation: the fetch goes on for others.
+        If the caller is cancelled, the fetch continues for other consumers.
+
+        Args:
+            visible: the seq below which the log can be read. It must be greater than ``seq``.
+
+        Raises: OutOfRange if ``seq`` was trimmed; NotFound, Corrupt, Unavailable; InvalidRequest if
+            the format is newer.
         """
         if self._is_closed:
             raise self._closed()
@@ -121,13 +128,13 @@ class Runs:
         return Unavailable(f"log {self._log.name!r} is not read here any more")
 
     def use(self, vcid: int, run: Run) -> None:
-        """A consumer of that channel has got all it wants of a run."""
+        """Record how many bytes of a finished run were read for a channel and how many it owned."""
         read, own = self.used_bytes.get(vcid, (0, 0))
         own += sum(piece.size_bytes for piece in run.of(vcid, run.first))
         self.used_bytes[vcid] = read + run.content_bytes, own
 
     async def close(self) -> None:
-        """Stop fetching and let go."""
+        """Cancel all fetches, drop the cache and close the log readers."""
         self._is_closed = True
         await cancel_and_wait(*self._fetching.values())
         self._kept.clear()
@@ -137,7 +144,7 @@ class Runs:
             await self._readers.popitem()[1].aclose()
 
     def evict(self, excess_bytes: int) -> int:
-        """Let go of those that nobody asked for longest; they can be read again. Returns: bytes freed."""
+        """Drop the least recently used runs and return the number of bytes freed."""
         freed = 0
         while self._kept and freed < excess_bytes:
             freed += self._kept.popitem(last=False)[1].size_bytes
@@ -151,7 +158,7 @@ class Runs:
     def _find(self, seq: int) -> Run | None:
         run = self._kept.get(seq)
         if run is None:
-            # few are kept: a look at each costs less than to keep them sorted
+            # Few runs are cached, so scanning them costs less than keeping them sorted.
             run = next((run for run in self._kept.values() if run.first < seq < run.end), None)
         if run is not None:
             self._kept.move_to_end(run.first)
@@ -163,7 +170,9 @@ class Runs:
             return
         run = task.result()
         if not run.pieces or run.pieces[0].meta.seq != run.first or run.first in self._kept:
-            return  # begins inside a batch: of no use to others
+            # A run that begins inside a batch is of no use to others, and a duplicate is not
+            # needed.
+            return
         self._kept[run.first] = run
         self.size_bytes += run.size_bytes
         self._budget.grew(run.size_bytes)
@@ -171,19 +180,20 @@ class Runs:
             self.evict(self.size_bytes - CACHE_BYTES)
 
     async def _fetch(self, seq: int, visible: int) -> Run:
-        """After a take-over all consumers read the end of the log: who waits mostly finds it read by another.
+        """Read the run at ``seq``, after waiting for any fetch that probably covers it.
 
-        They begin at places of their own. Without a wait for who began a little before, each would read and keep
-        the same entries.
+        After a take-over all consumers read the end of the log, each from a slightly different seq.
+        Without the wait, each would read and cache the same entries.
         """
         while self._find(seq) is None and (before := self._just_before(seq)) is not None:
-            with suppress(Exception):  # whoever asked for that one hears of it
+            # An error is reported to the consumer that started that fetch.
+            with suppress(Exception):
                 await asyncio.shield(before)
         async with self._turns:
             return self._find(seq) or await self._read(seq, visible)
 
     def _just_before(self, seq: int) -> asyncio.Task[Run] | None:
-        """A fetch under way that probably covers ``seq``."""
+        """Return a fetch in progress that probably covers ``seq``."""
         near = [
             first
             for first, task in self._fetching.items()

@@ -1,6 +1,6 @@
-"""Where a consumer begins: a wish turned into a position, and the seq from which reading shows it whole.
+"""Resolves a consumer's requested start into a position and the seq at which to begin reading.
 
-[C32] A start below what is kept is refused with the earliest seq, never skipped silently.
+A start that was trimmed is refused with the earliest seq, never skipped silently [C32].
 """
 
 from __future__ import annotations
@@ -18,21 +18,29 @@ from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.serving import Serving
 
-# what was trimmed is not meant
+# These forms ask for the first position that still exists, so a trim is no error for them.
 _BY_SEARCH = (StartForm.EARLIEST, StartForm.LATEST, StartForm.TICK, StartForm.TIME)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Begin:
-    """Deliver all at or above ``position``; feed from ``read_from`` on, where a batch begins."""
+    """Where a consumer begins.
+
+    Attributes:
+        position: everything at or above it is delivered.
+        read_from: the seq of the batch at which reading begins.
+    """
 
     position: Position
     read_from: int
 
 
 async def channel_of(place: Serving, vcid: int) -> Vchannel:
-    """The channel. Raises: Refused: GONE; MOVED: it may be at a newer owner."""
+    """Return a channel from the fold, proving ownership before reporting an unknown one [C7].
+
+    Raises: Refused: GONE if it does not exist; MOVED if it may exist on a newer leader.
+    """
     fold = place.sequencer.fold
     channel = fold.vchannels.get(vcid)
     if channel is None:
@@ -43,9 +51,10 @@ async def channel_of(place: Serving, vcid: int) -> Vchannel:
 
 
 async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
-    """Where a consumer of ``channel`` begins.
+    """Resolve ``start`` into the place where a consumer of ``channel`` begins.
 
-    Raises: Refused: OUT_OF_RANGE, MOVED (a newer term told the position), UNAVAILABLE and the like.
+    Raises: Refused: OUT_OF_RANGE; MOVED if the position comes from a newer term; UNAVAILABLE and
+        others.
     """
     if start.term > place.term:
         raise Refused(moved(f"that position is of term {start.term}, this owner of {place.term}"))
@@ -53,7 +62,8 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
     position = await _position_of(place, channel, start, earliest)
     acked = place.sequencer.acked
     if position.seq > acked:
-        await place.prove()  # a stale owner must not say so
+        # A replaced leader must not report that a seq is beyond the tail.
+        await place.prove()
         acked = place.sequencer.acked
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
@@ -67,20 +77,22 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
         try:
             low = await _low_of(place, position, acked)
         except Refused:
-            if start.form in _BY_SEARCH and place.earliest > earliest:  # trimmed meanwhile
+            # If the log was trimmed in the meantime, search again.
+            if start.form in _BY_SEARCH and place.earliest > earliest:
                 return await begin_of(place, channel, start)
             raise
         earliest = max(earliest, place.earliest)
         is_cut = max(low, channel.seq) < place.earliest and position.seq != earliest
         if is_cut and start.form not in _BY_SEARCH:
-            # trimmed meanwhile, or from under a transaction delivered there: never passed over in silence [C32]
+            # The position was trimmed in the meantime, or the beginning of a transaction that is
+            # delivered there was. That must not be skipped silently [C32].
             raise Refused(out_of_range(channel, position.seq, earliest))
     position = replace(position, low=low, term=place.term)
     return Begin(position=position, read_from=read_from(position, earliest=place.earliest))
 
 
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
-    """Nothing is left of what begins at ``seq``."""
+    """Build the refusal for a start at ``seq`` that was trimmed."""
     text = f"channel {channel.name!r}: what begins at seq {seq} was trimmed; the earliest is {earliest}"
     return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
 
@@ -91,7 +103,8 @@ async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest
             return Position(max(earliest, await kept_from(place, channel)))
         case StartForm.LATEST:
             tail = Position(place.sequencer.acked, low=place.sequencer.low)
-            await place.prove()  # a stale owner's tail lies before what others have acknowledged
+            # A replaced leader's tail lies before what its successor has acknowledged [C30].
+            await place.prove()
             return tail
         case StartForm.SEQ | StartForm.POSITION:
             return Position(start.value, start.index, low=start.low)
@@ -100,22 +113,26 @@ async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest
         case StartForm.TICK | StartForm.TIME:
             acked = place.sequencer.acked
             seq = await seq_at(place, start.value)
-            if seq == acked:  # nothing that new is here: it may be at a newer owner
+            # Nothing here is that recent, but a newer leader may have such messages.
+            if seq == acked:
                 await place.prove()
             return Position(max(seq, earliest))
 
 
 async def kept_from(place: Serving, channel: Vchannel) -> int:
-    """Where the channel's own retention begins: the log keeps as much as the channel that wants most."""
+    """Return the first seq that is within the channel's own retention age.
+
+    The log may hold older messages, because it keeps the longest retention of all its channels.
+    """
     if channel.retention_age_s is None:
         return 0
     return await seq_at(place, place.sequencer.age_clock_us - channel.retention_age_s * 1_000_000)
 
 
 async def seq_at(place: Serving, tick: int) -> int:
-    """Seq of the first entry with that tick or a later one, else the tail.
+    """Return the seq of the first entry at or after ``tick``, or the tail if there is none.
 
-    The tail as it is now: what is acknowledged while the log is read counts as later [C30].
+    The tail is taken at the call. What is acknowledged during the search counts as later [C30].
     """
     acked = place.sequencer.acked
     if tick > place.sequencer.ticks.acked:
@@ -126,14 +143,15 @@ async def seq_at(place: Serving, tick: int) -> int:
         return acked
     async with place.log.read_batches(when, acked, follow=True) as batches:
         async for batch in batches:
-            at = bisect_left(batch.timestamps_us, tick)  # it may begin before, where readers lag
+            # The batch may begin before the tick if the log's readers lag behind.
+            at = bisect_left(batch.timestamps_us, tick)
             if at < len(batch):
                 return batch.first_seq + at
     return acked
 
 
 async def _low_of(place: Serving, position: Position, acked: int) -> int:
-    """Where reading must begin to see what is delivered at ``position`` whole; a batch begins there."""
+    """Return the seq of the batch to read from to see the delivery at ``position`` in full."""
     try:
         if 0 <= position.low <= position.seq and await _begins_at(place, position.low, acked):
             return position.low
@@ -143,14 +161,14 @@ async def _low_of(place: Serving, position: Position, acked: int) -> int:
 
 
 async def low_at(place: Serving, seq: int) -> int:
-    """``low`` of the batch that holds ``seq``. Raises: OutOfRange, Corrupt and the like."""
+    """Return ``low`` of the batch that contains ``seq``. Raises: OutOfRange, Corrupt and others."""
     if seq >= place.sequencer.acked:
         return place.sequencer.low
     return (await place.runs.at(seq, place.sequencer.acked)).holding(seq).meta.column.low
 
 
 async def _begins_at(place: Serving, seq: int, acked: int) -> bool:
-    """Whether a batch begins at ``seq``: what a client says is looked at."""
+    """Return whether a batch begins at ``seq``. This validates a ``low`` sent by a client."""
     if seq == acked:
         return True
     number = place.tail.attach(seq)

@@ -1,6 +1,6 @@
-"""Tail buffers of a node: what was acknowledged last, by reference, within one budget of bytes.
+"""A node's tail buffers, which keep references to the most recently acknowledged batches.
 
-The budget holds for what is read again for consumers that are behind, too (``runs.py``).
+They share one memory budget with the runs that are read for lagging consumers (``runs.py``).
 """
 
 from __future__ import annotations
@@ -14,22 +14,23 @@ from woodpecker.streaming.core.tail_buffer import Slot, TailBuffer
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 Content = LogBatch | Ephemeral
-EVICT_SHARE = 16  # this part of the budget is freed at once, so that not every batch looks for room
+# Eviction frees an extra 1/16 of the budget, so that not every batch has to evict.
+EVICT_SHARE = 16
 
 
 class Holder(Protocol):
-    """Who holds bytes of the budget."""
+    """A cache whose bytes count against the budget."""
 
     @property
     def size_bytes(self) -> int:
-        """Of all that is held."""
+        """The number of bytes that it holds."""
 
     def evict(self, excess_bytes: int) -> int:
-        """Drop so much, or all that may go; tell ``freed``. Returns: bytes freed."""
+        """Drop ``excess_bytes`` if possible, call ``TailBudget.freed`` and return the amount."""
 
 
 class TailBudget:
-    """The bytes that tail buffers and runs of a node may hold together."""
+    """The memory limit that the tail buffers and cached runs of a node share."""
 
     def __init__(self, limit_bytes: int, ephemeral_bytes: int, observer: Observer = SILENT) -> None:
         self.limit_bytes = limit_bytes
@@ -40,19 +41,24 @@ class TailBudget:
         self._made = 0
 
     def open(self, next_seq: int, visible: Callable[[], int]) -> Tail:
-        """A buffer for a log whose acknowledged end is ``next_seq``; ``visible``: what log readers see."""
+        """Create the tail buffer of a log whose acknowledged end is ``next_seq``.
+
+        Args:
+            visible: returns the seq below which the log's readers can see entries. Only those may
+                be evicted [C19].
+        """
         tail = Tail(self, self._made + 1, next_seq, visible)
         self.join(tail)
         return tail
 
     def join(self, holder: Holder) -> int:
-        """From now on it may be told to evict. Returns: its number, for ``closed``."""
+        """Register a holder for eviction and return the number to pass to ``closed``."""
         self._made += 1
         self._holders[self._made] = holder
         return self._made
 
     def grew(self, by_bytes: int) -> None:
-        """Make room, where most is held."""
+        """Account for added bytes. Over the limit, evict from the largest holders first."""
         self.size_bytes += by_bytes
         if self.observer is not SILENT:
             self.observer.gauge(Gauge.STREAM_BUFFER_BYTES, self.size_bytes)
@@ -65,7 +71,7 @@ class TailBudget:
                 break
 
     def freed(self, by_bytes: int, *, is_evicted: bool = True) -> None:
-        """Somebody let go."""
+        """Account for bytes that a holder has released."""
         self.size_bytes -= by_bytes
         if self.observer is SILENT:
             return
@@ -74,12 +80,12 @@ class TailBudget:
             self.observer.count(Counter.STREAM_EVICTED_BYTES, by_bytes)
 
     def closed(self, number: int) -> None:
-        """A holder has ended; what it held was told to ``freed``."""
+        """Unregister a holder, which must already have reported its bytes to ``freed``."""
         self._holders.pop(number, None)
 
 
 class Tail:
-    """The tail buffer of one owner's life."""
+    """The tail buffer of one leader, with its size charged to the node's budget."""
 
     def __init__(
         self, budget: TailBudget, number: int, next_seq: int, visible: Callable[[], int]
@@ -88,16 +94,16 @@ class Tail:
         self._number = number
         self._visible = visible
         self._buffer: TailBuffer[Content] = TailBuffer(next_seq)
-        self._next = 0  # number of the next slot
+        self._next = 0  # the number of the next slot
         self.ephemeral_dropped = 0
 
     @property
     def size_bytes(self) -> int:
-        """Of all that is held."""
+        """The number of bytes that the buffer holds."""
         return self._buffer.size_bytes
 
     def append(self, piece: LogBatch) -> Slot[Content]:
-        """The next acknowledged batch; its slot."""
+        """Append the next acknowledged batch and return its slot."""
         self._buffer.append(piece.meta, piece, piece.size_bytes)
         slot = self._newest()
         assert slot is not None
@@ -105,7 +111,7 @@ class Tail:
         return slot
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:
-        """Messages that are never written, after all so far; their slot, unless they are too large."""
+        """Append ephemeral messages and return their slot, or None if they are too large."""
         before = self._buffer.size_bytes
         self.ephemeral_dropped += self._buffer.append_ephemeral(
             ephemeral.vcid, ephemeral.tick, ephemeral, ephemeral.size_bytes,
@@ -122,21 +128,24 @@ class Tail:
         return slot
 
     def attach(self, seq: int) -> int | None:
-        """Number of the slot with which a reader goes on whose next seq is ``seq``; None: catch up."""
+        """Return the slot number at which to read from ``seq``, or None if the log must be read."""
         return self._buffer.attach(seq)
 
     def read(self, number: int) -> Slot[Content] | None:
-        """The first slot at or after ``number``. Raises: KeyError: evicted meanwhile: catch up."""
+        """Return the first slot at or after ``number``, or None at the end of the buffer.
+
+        Raises: KeyError: the slot was evicted, so the reader must catch up from the log.
+        """
         return self._buffer.read(number)
 
     def evict(self, excess_bytes: int) -> int:
-        """Drop the oldest; returns the bytes freed."""
+        """Drop the oldest slots and return the number of bytes freed."""
         freed = self._buffer.evict(visible=self._visible(), excess_bytes=excess_bytes)
         self._budget.freed(freed)
         return freed
 
     def close(self) -> None:
-        """Let everything go."""
+        """Empty the buffer and return its bytes to the budget."""
         self._budget.freed(self._buffer.size_bytes, is_evicted=False)
         self._budget.closed(self._number)
         self._buffer = TailBuffer(0)

@@ -1,4 +1,4 @@
-"""Who is to be shown what is acknowledged: the consumers of one owner's life, by channel."""
+"""Notifies a leader's consumers of newly acknowledged batches in their channels."""
 
 from __future__ import annotations
 
@@ -10,37 +10,40 @@ from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 
 class TailListener(Protocol):
-    """Who is shown what is acknowledged in a channel."""
+    """A consumer that is notified of each batch that is acknowledged in its channel."""
 
     vcid: int
     wants_ticks: bool
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
-        """It was acknowledged."""
+        """Receive a slot that was just added to the tail buffer."""
 
 
 class TailListeners:
-    """Consumers of one pchannel. A batch costs those of its channel, whoever else is here."""
+    """The listeners of one pchannel, grouped by channel.
+
+    The cost of a batch depends only on the number of listeners of its own channel.
+    """
 
     def __init__(self) -> None:
         self._by_vcid: dict[int, dict[int, TailListener]] = {}
         self._joined = 0
 
     def join(self, consumer: TailListener) -> int:
-        """From now on it is shown what comes. Returns: its number, to leave with."""
+        """Register a listener and return the number to pass to ``leave``."""
         self._joined += 1
         self._by_vcid.setdefault(consumer.vcid, {})[self._joined] = consumer
         return self._joined
 
     def leave(self, consumer: TailListener, number: int) -> None:
-        """No longer."""
+        """Unregister a listener."""
         there = self._by_vcid.get(consumer.vcid, {})
         there.pop(number, None)
         if not there:
             self._by_vcid.pop(consumer.vcid, None)
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
-        """Show it to whom it concerns."""
+        """Notify the listeners of the slot's channel, or all listeners if the slot is a Grant."""
         for consumer in list(self._by_vcid.get(slot.vcid, {}).values()):
             consumer.show(slot)
         if slot.meta is not None and isinstance(slot.meta.column.body, Grant):
@@ -50,10 +53,10 @@ class TailListeners:
 
     @property
     def wants_ticks(self) -> bool:
-        """Whether anybody asked for signals of time."""
+        """Whether any listener has asked for tick signals."""
         return any(c.wants_ticks for there in self._by_vcid.values() for c in there.values())
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of listeners."""
         return sum(map(len, self._by_vcid.values()))
