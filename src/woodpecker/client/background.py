@@ -1,10 +1,4 @@
-"""The background worker: seals, trims, drops, pages and sweeps; one task for all logs of a process.
-
-Nothing it does is needed for safety, and everything is safe to do twice or to kill. A lease only keeps
-the processes that share a store from doing the same work at the same time. Without it a process still
-sees to its own logs: those its writers rolled just now, and files that only this machine can reach. What
-lies on nodes (kind quorum) is left to them, unless it is still not sealed minutes later.
-"""
+"""The background worker, which seals, trims, drops, pages and sweeps the logs of a store."""
 
 from __future__ import annotations
 
@@ -47,7 +41,7 @@ _log = logging.getLogger("woodpecker.background")
 
 @dataclass(slots=True, kw_only=True)
 class WorkReport:
-    """What one call of ``run_once`` did; ``errors`` by name of the log."""
+    """The work done by one call of ``run_once``. ``errors`` is keyed by log name."""
 
     logs: int = 0
     sealed: int = 0
@@ -59,7 +53,7 @@ class WorkReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Job:
-    """What to do for one log."""
+    """The parameters of the pending work for one log."""
 
     sweep: bool = False
     settle_ms: int = 0
@@ -68,7 +62,7 @@ class _Job:
 
 @dataclass(slots=True, kw_only=True)
 class _Trouble:
-    """A log whose last job failed."""
+    """The retry state of a log whose last job failed."""
 
     attempts: int
     not_before_ms: float
@@ -76,9 +70,15 @@ class _Trouble:
 
 
 class BackgroundWorker:
-    """See the module. ``start`` once, ``stop`` once; ``run_once`` works without either.
+    """Runs the housekeeping for all logs of a process, on one event loop.
 
-    Concurrency: one loop.
+    Safety never depends on this work, and all of it may be repeated or killed. A lease only keeps
+    processes that share a store from doing the same work at the same time. A process without the
+    lease still handles the logs that its writers have just rolled, and the files that only this
+    machine can reach. Quorum segments are left to their nodes unless they are still unsealed
+    minutes later.
+
+    Call ``start`` and ``stop`` once each. ``run_once`` works without either.
     """
 
     def __init__(self, env: Environment) -> None:
@@ -158,7 +158,7 @@ class BackgroundWorker:
 
     def _start_jobs(self) -> None:
         now_ms = self._env.runtime.monotonic_ms()
-        # Only the first few are looked at: this runs after every job, and ten thousand logs may wait.
+        # Check only the first few: this runs after every job, and ten thousand logs may be waiting.
         due = (name for name in self._pending if self._is_due(name, now_ms))
         for name in list(islice(due, JOBS - len(self._running))):
             job = self._pending.pop(name)
@@ -247,7 +247,7 @@ class BackgroundWorker:
                 await collect_log(self._env, manifest.name, files_only=True)
 
     async def _manifests(self, report: WorkReport | None) -> AsyncIterator[Manifest]:
-        """All logs' manifests, in pages of the store; one that cannot be read does not hide others."""
+        """Yield the manifests of all logs, page by page, skipping unreadable ones."""
         store, start_after = self._env.catalog.store, ""
         while page := await store.list(keys.LOGS, start_after=start_after):
             for index, record in enumerate(page):

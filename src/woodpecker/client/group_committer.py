@@ -1,8 +1,4 @@
-"""Group commit at work: drafts are cut into blocks, sent, acknowledged in order.
-
-``core/batcher.py`` says when to cut; ``segment_roller.py`` opens and rolls segments, and stops the pump where it must.
-The first failure after a seq was given out ends everything: nothing later is sent.
-"""
+"""Group commit for one writer. ``core/batcher.py`` decides when a draft becomes a block."""
 
 from __future__ import annotations
 
@@ -42,7 +38,12 @@ BLOCK_OVERHEAD_BYTES = 8192  # header and padding of one more block
 
 
 class GroupCommitter:
-    """The moving parts of one writer; used from its event loop only."""
+    """Packs queued drafts into blocks, sends them and acknowledges them in order.
+
+    Its ``SegmentRoller`` opens and rolls segments, and pauses sending when necessary. The first
+    failure after a seq was assigned ends the writer, and nothing later is sent. Use it only from
+    the writer's event loop.
+    """
 
     def __init__(self, env: Environment, name: str, taken: TakenOver) -> None:
         manifest = taken.manifest
@@ -62,7 +63,7 @@ class GroupCommitter:
         self.room = RoomLine(self.queue)
         self.sessions = Sessions(taken.register, manifest.options.max_producers)
         self.visible = manifest.next_seq
-        self.error: WoodpeckerError | None = None  # what has ended the writer
+        self.error: WoodpeckerError | None = None  # the error that ended the writer
         self._shut: WoodpeckerError | None = None
         self.doubts: list[Doubt] = []
         self.is_kicked = False
@@ -73,7 +74,7 @@ class GroupCommitter:
         self._linger_due_ms = 0.0
         self._paid_until_ms = env.runtime.monotonic_ms()
         self._segment: SegmentWriter | None = None  # the one that ``settle`` saw last
-        self._drained: asyncio.Future[None] | None = None  # waiting for the blocks in flight
+        self._drained: asyncio.Future[None] | None = None  # completes when no block is in flight
         self._is_gone = False
         self._dropped_count = 0
         env.senders.add(self)
@@ -81,17 +82,17 @@ class GroupCommitter:
 
     @property
     def what(self) -> str:
-        """For who is told of entries that were not written."""
+        """The name of this writer in warnings about unwritten entries."""
         return f"log {self.name!r}"
 
     @property
     def unwritten(self) -> int:
-        """Entries that were given a seq and have no outcome; also those that went with their event loop."""
+        """The count of entries with a seq but no outcome, including those lost with their loop."""
         return self._dropped_count or self.queue.next_seq - self.visible
 
     @property
     def shut(self) -> WoodpeckerError | None:
-        """Why nothing more is taken, if it is so."""
+        """The error with which new entries are refused, or None while they are accepted."""
         return self._shut
 
     @shut.setter
@@ -100,14 +101,14 @@ class GroupCommitter:
         self._shut = refusal
 
     def roll(self) -> None:
-        """Go on in a new segment soon."""
+        """Request a roll to a new segment."""
         self.chain.leave()
         self._roller.look()
 
     def put_first(self, payload: bytes, future: asyncio.Future[Result]) -> bool:
-        """Open the queue's quick way for an entry that finds nothing waiting; False: look at it.
+        """Queue an entry on the fast path if the queue is empty. False means use the slow path.
 
-        Raises: NotWritten, Overloaded: there is no room where it would be written.
+        Raises: NotWritten, Overloaded: the segment's store has no space for it.
         """
         queue, size = self.queue, len(payload)
         if self._shut is not None or queue.has_line or queue.drafts:
@@ -116,13 +117,13 @@ class GroupCommitter:
         return queue.begin_plain(size) and queue.put_plain(payload, future)
 
     def kick(self) -> None:
-        """Look once, at the end of this turn of the loop, what can be cut."""
+        """Schedule one call of ``run`` for the end of this iteration of the event loop."""
         if not self.is_kicked:
             self.is_kicked = True
             self.loop.call_soon(self.run)
 
     def run(self) -> None:
-        """Cut and send what may be sent now."""
+        """Pack and send every draft that may be sent now."""
         self.is_kicked = False
         queue, chain = self.queue, self.chain
         while queue.drafts and self.error is None and not self._roller.is_stopped:
@@ -151,7 +152,8 @@ class GroupCommitter:
         left_ms = due - self.env.runtime.monotonic_ms()
         if left_ms <= 0:
             return True
-        if self._linger_timer is not None and due < self._linger_due_ms:  # options were altered
+        # The deadline can become earlier when the log's options are changed.
+        if self._linger_timer is not None and due < self._linger_due_ms:
             self._linger_timer.cancel()
             self._linger_timer = None
         if self._linger_timer is None:
@@ -192,16 +194,17 @@ class GroupCommitter:
             self._show_levels()
 
     def _pack(self, draft: Pending) -> PackedBlock | None:
-        """The draft's block; None: it was refused and the writer has ended."""
+        """Pack a draft into a block. Return None if that failed and ended the writer."""
         time_us = self._last_timestamp_us
-        # A block without entries has no time of its own: it must not raise theirs.
+        # A block without entries must not advance the timestamps of later entries.
         if draft.payloads:
             time_us = max(self.env.runtime.now_us(), time_us)
         try:
             if draft.timestamps is not None:
                 draft.timestamps = raised(draft.timestamps, self._last_timestamp_us)
             return self.chain.pack(draft, base_timestamp_us=time_us, lac=self.visible - 1)
-        except BaseException as error:  # a limit of the format that admission did not see, or a bug
+        except BaseException as error:
+            # This is a limit of the format that admission did not check, or a bug.
             self.queue.release(draft)
             draft.fail(NotWritten(f"log {self.name!r}: {error}"))
             if isinstance(error, WoodpeckerError):
@@ -211,18 +214,19 @@ class GroupCommitter:
             raise
 
     def broken(self, error: BaseException) -> WoodpeckerError:
-        """What to tell those who wait when a bug has ended the writer; the bug itself is raised."""
+        """Build the error for callers when a bug ends the writer. The bug is raised separately."""
         return OutcomeUnknown(
             f"log {self.name!r}: the writer has ended on an internal error: {error!r}; open a new one"
         )
 
-    # --- answers ---
+    # --- results of writes ---
 
     def _answered(self, sent: InFlight, future: asyncio.Future[None]) -> None:
-        """A block is durable, as are all before it; or it has failed, perhaps before an older one."""
+        """Handle the result of a block. Successes arrive in order, but a failure can be early."""
         if sent.is_stranded:
             if not future.cancelled():
-                future.exception()  # looked at, though it does not count: nobody else will
+                # The result is ignored, but retrieve it so that asyncio does not warn.
+                future.exception()
             return
         self._in_flight.remove(sent)
         if future.cancelled():
@@ -235,7 +239,7 @@ class GroupCommitter:
             self._failed(sent, error)
         else:
             self._failed(sent, self.broken(error))
-            raise error  # a bug: nothing swallows it
+            raise error  # a bug must not be swallowed
 
     def _acknowledge(self, sent: InFlight) -> None:
         self.visible = sent.block.header.end_seq
@@ -265,7 +269,7 @@ class GroupCommitter:
         observer.observe(Histogram.APPEND_LATENCY, latency_ms, kind=kind)
 
     def _show_levels(self) -> None:
-        """This writer's share of the gauges; all zero once it has let go."""
+        """Report this writer's share of the gauges, which is zero once it is closed."""
         if self.env.observer is SILENT:
             return
         levels, is_open = self.env.levels, not self._is_gone
@@ -275,7 +279,7 @@ class GroupCommitter:
         levels.put(self, Gauge.IN_FLIGHT_BLOCKS, in_flight, kind=str(self.chain.kind))
 
     def _failed(self, sent: InFlight, cause: WoodpeckerError) -> None:
-        """Each block in flight has an answer of its own; the first one ends the writer."""
+        """Fail one block's entries and end the writer. Other blocks get their own results."""
         self.queue.release(sent.draft)
         is_unknown = isinstance(cause, OutcomeUnknown) or (
             isinstance(cause, Fenced) and cause.outcome == "unknown"
@@ -293,7 +297,7 @@ class GroupCommitter:
         self.end(cause)
 
     def end(self, cause: WoodpeckerError) -> None:
-        """Nothing is sent any more; what was never handed to a store is NotWritten."""
+        """End the writer: stop sending, and fail all unsent entries as not written."""
         if self.error is not None:
             return
         self.error = cause
@@ -301,7 +305,7 @@ class GroupCommitter:
         if isinstance(cause, Closed):
             self._dropped_count = self.queue.next_seq - self.visible
         else:
-            self.env.senders.discard(self)  # who waits for them is told
+            self.env.senders.discard(self)  # the callers get an error, so no warning is needed
         refusal = self.not_handed_over(cause)
         self.shut = self.shut or refusal
         is_fenced = isinstance(cause, Fenced)
@@ -317,13 +321,13 @@ class GroupCommitter:
         self.room.open_up()
 
     def refuse_waiting(self, error: NotWritten) -> None:
-        """What waits cannot be written now and was never handed over; the writer lives on."""
+        """Fail the queued entries, none of which was sent, but keep the writer usable."""
         self.queue.refuse_all(error)
         self.sessions.rewind(sent.facts for sent in self._in_flight if sent.facts is not None)
         self.room.let_in()
 
     def not_handed_over(self, cause: WoodpeckerError) -> WoodpeckerError:
-        """What to tell about an entry that no store ever got, when ``cause`` ended the writer."""
+        """Build the error for an entry that was still unsent when ``cause`` ended the writer."""
         if isinstance(cause, Fenced):
             return Fenced(str(cause), outcome="not_written")
         if isinstance(cause, (LogEnded, Closed)):
@@ -332,13 +336,13 @@ class GroupCommitter:
             f"log {self.name!r}: not sent, because this writer has ended: {cause}; open a new "
             "writer"
         )
-        error.retryable = False  # not on this writer: the instance says so, for loops that retry
+        error.retryable = False  # a retry on this writer can never succeed
         return error
 
     # --- waiting ---
 
     async def flush(self) -> None:
-        """Wait until everything put in so far is durable. Raises: what has ended the writer."""
+        """Wait until all submitted entries are durable. Raises: the error that ended the writer."""
         if self.error is not None:
             raise copy(self.error)
         waiting: asyncio.Future[Result] = self.loop.create_future()
@@ -357,28 +361,32 @@ class GroupCommitter:
             raise
 
     def flush_soon(self) -> None:
-        """Cut what is there without linger."""
+        """Send the queued entries without lingering."""
         if self.queue.drafts:
-            self.queue.drafts[-1].is_urgent = True  # those before it are full
+            self.queue.drafts[-1].is_urgent = True  # the earlier drafts are full and do not linger
             self.kick()
 
     async def drain(self) -> None:
-        """Wait until no block is in flight; nothing must be sent meanwhile."""
+        """Wait until no block is in flight. The caller must have paused sending."""
         while self._in_flight and self.error is None:
             if self._drained is None:
                 self._drained = self.loop.create_future()
             await asyncio.shield(self._drained)
 
     def strand(self) -> Sequence[InFlight]:
-        """No answer to these blocks in flight counts any more: their segment is closed as a stranger would."""
+        """Ignore all further results of the blocks in flight, and return these blocks.
+
+        Their segment is about to be recovered as in a take-over, which decides their outcome (L7).
+        """
         for sent in self._in_flight:
             sent.is_stranded = True
         return tuple(self._in_flight)
 
     def settle_stranded(self, blocks: Sequence[InFlight], end: End | None, time_us: int) -> None:
-        """The CAS has fixed E: blocks up to it are in the log, the others are packed anew.
+        """Acknowledge the blocks up to the end that the closing CAS fixed, and requeue the rest.
 
-        ``time_us``: of the last entry up to E; what is packed anew may have that time, or a later one.
+        ``time_us`` is the timestamp of the last entry up to that end. Requeued entries get this
+        timestamp or a later one.
         """
         last = NO_BLOCK if end is None else end.block
         self._last_timestamp_us = time_us
@@ -390,7 +398,7 @@ class GroupCommitter:
         self._wake_drained()
 
     def fail_stranded(self, blocks: Sequence[InFlight], cause: WoodpeckerError) -> None:
-        """The segment could not be closed, or it is not known whether it was."""
+        """Fail stranded blocks with an unknown outcome, as their segment may not be closed."""
         if isinstance(cause, Fenced):
             cause = Fenced(str(cause), outcome="unknown")
         elif not isinstance(cause, OutcomeUnknown):
@@ -406,23 +414,24 @@ class GroupCommitter:
         if drained is not None:
             drained.set_result(None)
 
-    # --- for the mover ---
+    # --- called by the segment roller ---
 
     def settle(self) -> None:
-        """The segment moved, or could not: what waits goes on."""
+        """Resume sending after the roller has finished, whether or not the segment changed."""
         if self.error is None and self.chain.current is not self._segment:
             self._segment = self.chain.current
             self._take_options()
             if self.queue.drafts:
                 try:
-                    self.chain.reserve(self.queue.taken_bytes)  # admitted under the segment before
+                    # These entries reserved their space in the previous segment.
+                    self.chain.reserve(self.queue.taken_bytes)
                 except NotWritten as error:
                     self.refuse_waiting(error)
         self.room.let_in()
         self.kick()
 
     def _take_options(self) -> None:
-        """Options may have been altered; they count from this segment on."""
+        """Apply the log's current options, which take effect at the start of a segment."""
         options, queue = self.chain.options, self.queue
         queue.close_quick_way()
         queue.cut_bytes = self.chain.cut_bytes
@@ -433,9 +442,9 @@ class GroupCommitter:
             queue.last_timestamp_us = max(queue.last_timestamp_us, self._last_timestamp_us)
 
     def reserve(self, size_bytes: int) -> None:
-        """Room on the disk for all that waits, this, and the rest of the draft it begins.
+        """Reserve disk space for the queued entries, this one, and the rest of its draft.
 
-        Raises: NotWritten: there is none; nothing has happened.
+        Raises: NotWritten: there is no space. Nothing was changed.
         """
         slack = self.queue.cut_bytes + BLOCK_OVERHEAD_BYTES * (1 + len(self.queue.drafts))
         self.chain.reserve(self.queue.taken_bytes + size_bytes + slack)
@@ -446,9 +455,11 @@ class GroupCommitter:
         return self.chain.owner.epoch
 
     async def close(self) -> None:
-        """Drain, close the segment if the writer is sound, let go. ``shut`` says that nothing comes more.
+        """Flush, close the segment unless the writer has failed, and release resources.
 
-        Raises: what makes entries fail that were put in before.
+        The caller must set ``shut`` first, so that no more entries arrive.
+
+        Raises: the error that made previously submitted entries fail.
         """
         assert self.shut is not None
         self.room.open_up()
@@ -460,7 +471,8 @@ class GroupCommitter:
                     await self.flush()
             except WoodpeckerError as error:
                 failure = error
-            await self.drain()  # what was refused meanwhile may have had blocks before it
+            # If the last entries were refused, earlier blocks may still be in flight.
+            await self.drain()
             is_drained = True
         finally:
             await self._let_go(is_drained=is_drained)
@@ -480,7 +492,6 @@ class GroupCommitter:
         clean = is_drained and self.error is None
         try:
             await self.chain.close(self.sessions.settled(), clean=clean)
-        except (
-            WoodpeckerError
-        ) as error:  # all entries are durable: the next opener closes the segment
+        except WoodpeckerError as error:
+            # All entries are durable, and the next opener will close the segment.
             self.end(error)

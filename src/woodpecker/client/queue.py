@@ -1,12 +1,4 @@
-"""A writer's queue: entries get their seq here and wait in drafts until they are cut into blocks.
-
-Bounded in bytes; one item is always admitted when the queue is empty. Everything is synchronous: a
-seq is given out, and its place in the log's order taken, in one go.
-
-Single entries without columns go the quick way: room is granted to the draft that is filling, and while
-it lasts an entry costs a comparison and two appends. ``settle`` adds up what came in before anything
-else looks at the queue.
-"""
+"""A writer's queue, in which entries get their seq and wait until they are packed into blocks."""
 
 from __future__ import annotations
 
@@ -24,51 +16,64 @@ from woodpecker.core.register import Control
 from woodpecker.core.timestamps import stamp
 from woodpecker.errors import InvalidRequest, Overloaded
 
-ENTRY_OVERHEAD_BYTES = 64  # what a queued entry costs besides its payload, about
+# The approximate memory cost of a queued entry, in addition to its payload.
+ENTRY_OVERHEAD_BYTES = 64
 MAX_BATCH_ENTRIES = 1 << 20
 MAX_HEADERS_BYTES = 64 << 20
 
 Result = int | range
 
-_WITHOUT_STAMPS = ("prefer", "arrival")  # policies under which an entry may take its block's time
+# The timestamp policies under which an entry may take the time of its block.
+_WITHOUT_STAMPS = ("prefer", "arrival")
 _CLOSED = -1
 
 
 class Pending(Draft):
-    """A draft with those who wait for it."""
+    """A draft of a block, together with the futures that wait for it to become durable."""
 
     __slots__ = ("before_us", "first_ms", "futures", "is_urgent", "queued_bytes", "results")
 
     def __init__(self, base_seq: int, first_ms: float, before_us: int) -> None:
         super().__init__(base_seq)
-        self.first_ms = first_ms  # when its first entry came, for linger
+        self.first_ms = first_ms  # when its first entry arrived, for linger
         self.before_us = before_us  # the newest supplied timestamp before its entries
         self.futures: list[asyncio.Future[Result]] = []
         self.results: list[Result] = []
         self.queued_bytes = 0
-        self.is_urgent = False  # a flush waits: no linger
+        self.is_urgent = False  # a flush is waiting, so do not linger
 
     def attach(self, future: asyncio.Future[Result], result: Result) -> None:
-        """``future`` gets ``result`` once the draft is durable."""
+        """Register ``future`` to receive ``result`` once the draft is durable."""
         self.futures.append(future)
         self.results.append(result)
 
     def resolve(self) -> None:
-        """Every entry is durable."""
+        """Complete all futures. Call this once the draft is durable."""
         for future, result in zip(self.futures, self.results, strict=True):
             if not future.done():
                 future.set_result(result)
 
     def fail(self, error: BaseException) -> None:
-        """No entry gets a better answer than ``error``."""
+        """Fail all futures that are still pending with ``error``."""
         for future in self.futures:
             if not future.done():
                 future.set_exception(error)
-                future.exception()  # who submitted without looking is not shouted at
+                # Mark the error as retrieved, so that asyncio does not warn about a future that the
+                # caller never awaits.
+                future.exception()
 
 
 class Queue:
-    """Drafts in order: the last one takes entries, the first one is cut next."""
+    """Assigns seqs to entries and collects them in drafts, each of which becomes one block.
+
+    The last draft accepts new entries, and the first is sent next. The queue is bounded in bytes,
+    but an empty queue always admits one item. All methods are synchronous, so an entry gets its seq
+    and its place in the log's order in one step.
+
+    Single entries without headers or timestamps use a fast path (the "quick way"). The draft being
+    filled gets a byte allowance, and while that lasts an entry costs one comparison and two list
+    appends. ``settle`` accounts for these entries before anything else reads the queue's state.
+    """
 
     def __init__(
         self,
@@ -81,38 +86,40 @@ class Queue:
         now_us: Callable[[], int],
         now_ms: Callable[[], float],
     ) -> None:
-        self.has_line = False  # appends wait for room: nobody overtakes them
+        self.has_line = False  # appends are waiting for space and must not be overtaken
         self._next_seq = next_seq
-        self.last_timestamp_us = last_timestamp_us  # newest supplied one, judged by the policy
+        # The newest timestamp assigned so far. The policy validates the next one against it.
+        self.last_timestamp_us = last_timestamp_us
         self.max_bytes = max_bytes
         self.cut_bytes = cut_bytes
         self.policy = policy
         self._bytes = 0
-        self.refused_bytes = ENTRY_OVERHEAD_BYTES  # largest item refused since ``ready`` was asked
+        # The size of the largest item refused since ``ready`` was last called.
+        self.refused_bytes = ENTRY_OVERHEAD_BYTES
         self.drafts: deque[Pending] = deque()
         self._now_us = now_us
         self._now_ms = now_ms
         self._filling: Pending | None = None
-        self._granted = self._left = _CLOSED  # room of the quick way, and what is left of it
+        self._granted = self._left = _CLOSED  # the fast path's allowance, and what is left of it
         self._add_payload: Callable[[bytes], None]
         self._add_future: Callable[[asyncio.Future[Result]], None]
 
     @property
     def next_seq(self) -> int:
-        """The seq of the next entry put in."""
+        """The seq that the next entry will get."""
         if self._left != self._granted:
             self.settle()
         return self._next_seq
 
     @property
     def taken_bytes(self) -> int:
-        """Room taken by all that is in the queue or held for those let in."""
+        """The bytes used by queued entries or reserved for appends that were just admitted."""
         return self._bytes + self._granted - self._left
 
-    # --- the quick way ---
+    # --- the fast path ---
 
     def put_plain(self, payload: bytes, future: asyncio.Future[Result]) -> bool:
-        """Sequence one entry without headers or timestamp; False: use ``put``. The hot path."""
+        """Queue one entry without headers or timestamp. If this returns False, use ``put``."""
         left = self._left - len(payload) - ENTRY_OVERHEAD_BYTES
         if left < 0:
             return False
@@ -122,7 +129,7 @@ class Queue:
         return True
 
     def begin_plain(self, payload_bytes: int) -> bool:
-        """Open the quick way where nothing waits, for an entry of that size; False: use ``put``."""
+        """Open the fast path on an empty queue for one entry. False means use ``put``."""
         size = payload_bytes + ENTRY_OVERHEAD_BYTES
         if (
             self.drafts
@@ -137,7 +144,7 @@ class Queue:
         return True
 
     def settle(self) -> None:
-        """Count what came in by the quick way."""
+        """Update the seqs and byte counts for the entries that arrived on the fast path."""
         used = self._granted - self._left
         if not used:
             return
@@ -152,13 +159,16 @@ class Queue:
         self._bytes += used
 
     def close_quick_way(self) -> None:
-        """Entries are looked at one by one again."""
+        """Close the fast path, so that each entry gets the full checks again."""
         if self._left != self._granted:
             self.settle()
         self._granted = self._left = _CLOSED
 
     def _open_quick_way(self) -> None:
-        """Grant the draft that is filling what room there is now; more may come, none goes."""
+        """Give the current draft an allowance of the space that is free now.
+
+        Free space can only grow while the fast path is open, so the allowance stays valid.
+        """
         draft = self._filling
         if draft is None or draft.headers is not None or draft.timestamps is not None:
             return
@@ -167,13 +177,13 @@ class Queue:
         left = min(
             self.max_bytes - self._bytes,
             self.cut_bytes - draft.payload_bytes,
-            self.cut_bytes * 2 - draft.queued_bytes,  # very small entries: bound their number
+            self.cut_bytes * 2 - draft.queued_bytes,  # limits the number of very small entries
         )
         self._granted = self._left = max(left, _CLOSED)
         self._add_payload = draft.payloads.append
         self._add_future = draft.futures.append
 
-    # --- putting in ---
+    # --- adding entries ---
 
     def has_room(self, size_bytes: int) -> bool:
         """Whether an item of this size, its overhead included, is admitted now."""
@@ -181,12 +191,12 @@ class Queue:
         return taken == 0 or taken + size_bytes <= self.max_bytes
 
     def check_room(self, size_bytes: int) -> None:
-        """Raises: Overloaded: an item of this size, its overhead included, is not admitted now."""
+        """Raise Overloaded unless an item of this size, including overhead, fits now."""
         if not self.has_room(size_bytes):
             raise self.overloaded(size_bytes)
 
     def overloaded(self, size_bytes: int) -> Overloaded:
-        """What to raise for an item that is not admitted now; ``ready`` waits for as much room."""
+        """Build the error for an item that does not fit, and record its size for ``ready``."""
         self.refused_bytes = max(self.refused_bytes, size_bytes)
         return Overloaded(
             f"the writer's queue holds {self.taken_bytes} of {self.max_bytes} bytes; "
@@ -194,7 +204,7 @@ class Queue:
         )
 
     def hold(self, size_bytes: int) -> None:
-        """Keep room for somebody who is let in; negative: he has come."""
+        """Reserve space for an admitted append. A negative size releases the reservation."""
         self._bytes += size_bytes
 
     def put(
@@ -208,11 +218,11 @@ class Queue:
         timestamps: Sequence[int | None] | None = None,
         mark: BatchMark | None = None,
     ) -> None:
-        """Sequence entries that belong together: all in one block, contiguous.
+        """Queue entries that must be contiguous and in one block.
 
         Raises:
-            Overloaded: the queue is full. InvalidRequest: a timestamp the policy refuses.
-            Nothing has happened then.
+            Overloaded: the queue is full. Nothing was queued.
+            InvalidRequest: the policy rejects a timestamp. Nothing was queued.
         """
         self.close_quick_way()
         size = cost_of(payload_bytes, len(payloads), headers)
@@ -231,12 +241,12 @@ class Queue:
         self._open_quick_way()
 
     def attach(self, future: asyncio.Future[Result]) -> None:
-        """``future`` gets an answer with the last draft there is."""
+        """Complete ``future`` together with the last draft in the queue."""
         self.settle()
         self.drafts[-1].attach(future, 0)
 
     def put_control(self, control: Control, future: asyncio.Future[Result]) -> None:
-        """Add a control; it takes effect in front of the entries of its block, so it starts one."""
+        """Add a control record. It starts a new block, as it applies before its block's entries."""
         self.close_quick_way()
         draft = self._draft_for(self.cut_bytes, is_stamped=False)
         draft.controls.append(control)
@@ -244,11 +254,11 @@ class Queue:
         self._filling = None
 
     def _stamps(self, count: int, supplied: Sequence[int | None] | None) -> list[int] | None:
-        """Timestamps to store, or None: all take the time of their block."""
+        """Return the timestamps to store, or None if all entries take the time of their block."""
         if supplied is None and self.policy in _WITHOUT_STAMPS:
             return None
         previous = self.last_timestamp_us
-        # No look at each.
+        # An ascending range is valid if both of its ends are, so skip the check of each value.
         if (
             self.policy == "exact"
             and isinstance(supplied, range)
@@ -267,10 +277,10 @@ class Queue:
         return stamps
 
     def _draft_for(self, payload_bytes: int, *, is_stamped: bool) -> Pending:
-        """The draft that can take ``payload_bytes`` more; an item above the cut size gets its own.
+        """Return a draft with space for ``payload_bytes``. An oversized item gets its own draft.
 
-        Entries without a timestamp take the time of their block, so the first one that has a
-        timestamp of its own begins a new draft.
+        Entries without a timestamp take the time of their block, so the first entry with its own
+        timestamp starts a new draft.
         """
         draft = self._filling
         if draft is None or (
@@ -293,7 +303,7 @@ class Queue:
         headers: Sequence[HeaderList] | None,
         stamps: list[int] | None,
     ) -> None:
-        """Keep one item per entry in each column that exists."""
+        """Extend the draft's header and timestamp columns, keeping one item per entry in each."""
         if headers is not None and draft.headers is None:
             draft.headers = [()] * draft.count
         if draft.headers is not None:
@@ -303,7 +313,7 @@ class Queue:
         if draft.timestamps is not None:
             draft.timestamps.extend(stamps if stamps is not None else [self._now_us()] * count)
 
-    # --- taking out ---
+    # --- removing drafts ---
 
     def is_full(self) -> bool:
         """Whether the first draft takes no more entries."""
@@ -313,7 +323,7 @@ class Queue:
         return first is not self._filling or first.payload_bytes >= self.cut_bytes
 
     def pop(self) -> Pending:
-        """The first draft, to be cut into a block."""
+        """Remove and return the first draft, which becomes the next block."""
         draft = self.drafts.popleft()
         if draft is self._filling:
             self.close_quick_way()
@@ -321,15 +331,15 @@ class Queue:
         return draft
 
     def put_back(self, drafts: Sequence[Pending]) -> None:
-        """Drafts that were popped and are not in the log go first again, with their seqs."""
+        """Put drafts that did not reach the log back at the front. They keep their seqs."""
         self.drafts.extendleft(reversed(drafts))
 
     def release(self, draft: Pending) -> None:
-        """The draft's entries are durable or have failed: their room is free."""
+        """Free the space of a draft whose entries are durable or have failed."""
         self._bytes -= draft.queued_bytes
 
     def refuse_all(self, error: BaseException) -> None:
-        """Fail everything that was never handed to a store; its seqs are given out again."""
+        """Fail all drafts that were never sent to a store. Their seqs will be assigned again."""
         if not self.drafts:
             return
         self.close_quick_way()
@@ -343,9 +353,10 @@ class Queue:
 
 
 def cost_of(payload_bytes: int, count: int, headers: Sequence[HeaderList] | None = None) -> int:
-    """What ``count`` entries take of a queue's room.
+    """Return how many bytes of queue space ``count`` entries use.
 
-    Raises: InvalidRequest: more than a block can hold, judged before anybody waits for room.
+    Raises: InvalidRequest: they exceed what a block can hold. Callers learn this before they wait
+    for space.
     """
     if count > MAX_BATCH_ENTRIES:
         raise InvalidRequest(f"a batch of {count} entries: at most {MAX_BATCH_ENTRIES}; split it")
@@ -365,7 +376,7 @@ def cost_of(payload_bytes: int, count: int, headers: Sequence[HeaderList] | None
 
 
 def as_payload(value: object) -> bytes:
-    """The bytes of a payload; mutable buffers are copied so that they cannot change in the queue.
+    """Return a payload as bytes, copying a mutable buffer so that it cannot change while queued.
 
     Raises:
         InvalidRequest: not bytes-like, or longer than 64 MiB.
@@ -389,7 +400,10 @@ def as_payload(value: object) -> bytes:
 def columns_of(
     entries: Iterable[bytes | bytearray | memoryview | Entry],
 ) -> tuple[list[bytes], int, list[Headers] | None, list[int | None] | None]:
-    """Payloads, their size, headers and timestamps; for plain bytes no Python code runs per entry."""
+    """Split entries into payloads, total size, headers and timestamps.
+
+    For plain bytes, no Python code runs per entry.
+    """
     if isinstance(entries, bytes | bytearray | memoryview | str | Entry):
         raise InvalidRequest("append_many takes a list of payloads, not one payload")
     if not isinstance(entries, list | tuple):

@@ -1,8 +1,6 @@
-"""One reader's way through a log, whatever becomes of its segments meanwhile.
+"""Moves a reader through a log while its segments are rolled, sealed or trimmed.
 
-It holds a place in the chain and a copy of the manifest. What the copy names is read until a source
-has nothing more or has lost its blocks; then the manifest is read again and the walk goes on from its
-place. ``core/reading.py`` decides what continues the chain.
+``core/reading.py`` decides which blocks continue the chain.
 """
 
 from __future__ import annotations
@@ -35,11 +33,17 @@ from woodpecker.observability.names import Counter, Gauge
 from woodpecker.segments.base import BlockSource
 from woodpecker.segments.prefetch import closing
 
-MAX_LOST = 5  # times in a row that blocks an unchanged manifest names may be missing
+# How many times in a row the blocks named by an unchanged manifest may be missing.
+MAX_LOST = 5
 
 
 class Walk:
-    """Mutable state of one reader; used by one task at a time."""
+    """Reads a range of a log, segment by segment. Only one task may use it at a time.
+
+    It holds a position in the chain and a copy of the manifest. It reads the segments in that copy
+    until a source is exhausted or has lost its blocks. It then reloads the manifest and continues
+    from its position.
+    """
 
     def __init__(
         self,
@@ -62,7 +66,7 @@ class Walk:
         self._waiting = Waiting(env.runtime, f"log {name!r}", bound_ms)
         self._wait = TailWait(env, name, log_id)
         self._range = Range(start=0, end_seq=None, end_us=None)
-        self._start_us = 0  # entries below that time are passed over
+        self._start_us = 0  # entries before this time are skipped
         self._place = Place(seq=0)
         self._is_done = False
         self._opened: tuple[Segment, BlockSource] | None = None
@@ -70,7 +74,7 @@ class Walk:
         self._lost = 0
 
     async def batches(self) -> AsyncGenerator[Batch, None]:
-        """All batches of the range, in order."""
+        """Yield all batches of the range, in order."""
         self._env.levels.put(self, Gauge.OPEN_READERS, 1)
         try:
             await self._begin()
@@ -103,7 +107,7 @@ class Walk:
         self._waiting.progress()
 
     async def _look(self) -> Manifest | None:
-        """Read the manifest and look where we are in it; None: the store is away."""
+        """Read the manifest and validate the position. Return None if the store is unreachable."""
         self._wait.before_look()
         try:
             manifest, version = await self._env.catalog.look(self._name, log_id=self._log_id)
@@ -118,7 +122,7 @@ class Walk:
         return manifest
 
     async def _through(self, manifest: Manifest) -> AsyncIterator[Batch]:
-        """Batches of all segments from our place on, until the manifest must be read again."""
+        """Yield batches from the current position until the manifest must be read again."""
         segments = self._env.segments(manifest, from_seq=self._place.seq)
         async with closing(segments):
             async for segment in segments:
@@ -136,7 +140,7 @@ class Walk:
             await self._wait_for(None)
 
     async def _segment(self, manifest: Manifest, segment: Segment) -> AsyncIterator[Batch]:
-        """Batches of one segment; of an OPEN one until the manifest must be read again."""
+        """Yield the batches of one segment. An open one is followed until a reload is needed."""
         source = await self._source(manifest, segment)
         while True:
             async with closing(self._blocks(source, segment)) as blocks:
@@ -155,9 +159,10 @@ class Walk:
                 raise NotFound(f"log {self._name!r}: segment {segment.id} ended before its end")
 
     async def _blocks(self, source: BlockSource, segment: Segment) -> AsyncIterator[Block]:
-        """Blocks that continue the chain from our place."""
+        """Yield the blocks that continue the chain from the current position."""
         for back in (0, 1):
-            # one step back a block we know must be there: what follows it is what we look for
+            # If the chain breaks, retry from one seq earlier. A known block must be there, and the
+            # wanted one follows it.
             seq = max(segment.base_seq, self._place.seq - back)
             fits = Fit.SKIP
             async with closing(source.blocks(seq)) as blocks:
@@ -179,14 +184,15 @@ class Walk:
         raise self._broken(segment)
 
     def _take(self, block: Block, segment: Segment) -> Batch | None:
-        """Move behind ``block``; what of it is in the range, if anything."""
+        """Advance past ``block`` and return the part of it that is in the range, if any."""
         header, place = block.header, self._place
         if header.number == 0 and header.prev_digest.hex() != segment.prev_digest:
             raise self._broken(segment)
         begin, end = place.seq - header.base_seq, block.count
         if self._start_us:
             begin = max(begin, block.index_at(self._start_us))
-            self._start_us = 0 if begin < block.count else self._start_us  # times never fall
+            # Timestamps never decrease, so the filter can be dropped after the first match.
+            self._start_us = 0 if begin < block.count else self._start_us
         end_seq, end_us = self._range.end_seq, self._range.end_us
         if end_seq is not None and header.end_seq >= end_seq:
             end = end_seq - header.base_seq
@@ -213,18 +219,18 @@ class Walk:
         return await self._wait.wait(source, self._place.seq)
 
     async def _bear_loss(self, manifest: Manifest, error: NotFound) -> None:
-        """Blocks that the manifest names are not there: it has moved, or soon will.
+        """Handle missing blocks, which usually mean that the manifest has changed or soon will.
 
         Raises:
-            Corrupt: it has not, and they are closed for good.
+            Corrupt: the manifest stays unchanged, and the blocks belong to a closed segment.
         """
         await self._close_source()
         self._lost += 1
         if self._lost == 1:
-            return  # most likely sealed or trimmed meanwhile: look at once
+            return  # probably sealed or trimmed meanwhile, so reload the manifest at once
         is_open = manifest.open_segment is not None
         if is_open and manifest.segments[-1].id == self._place.segment_id:
-            await self._wait_for(None)  # a take-over is under way, or stopped half-way
+            await self._wait_for(None)  # a take-over is in progress or was interrupted
         elif self._lost > MAX_LOST:
             raise Corrupt(f"{error}; the metadata still names it", where=self._name) from error
         else:

@@ -1,4 +1,4 @@
-"""How long a reader bears a store that is away, or a state that should not last."""
+"""Limits on how long a reader retries an unreachable store or waits for missing entries."""
 
 from __future__ import annotations
 
@@ -10,17 +10,19 @@ from woodpecker.runtime.runtime import Runtime
 
 PATIENCE_MS = 60_000
 LIMIT_MS = 5_000.0
-WARN_AFTER = 3  # failed tries; the first ones are often the race with a background job
+# Warn only after this many failures. The first ones are often a race with a background job.
+WARN_AFTER = 3
 
 _log = logging.getLogger("woodpecker.reader")
 
 
 class RetryBudget:
-    """Counts what goes wrong between two successes.
+    """Backs off after consecutive failures, and gives up when they last too long.
 
     Args:
-        what: shown in messages.
-        bound_ms: give up after this time without success; None: never (followers).
+        what: names the operation in log messages.
+        bound_ms: give up after this time without a success. None, used by readers that follow the
+            tail, means never.
     """
 
     def __init__(self, runtime: Runtime, what: str, bound_ms: int | None) -> None:
@@ -31,14 +33,14 @@ class RetryBudget:
         self._backoff = Backoff(runtime, limit_ms=LIMIT_MS)
 
     def success(self) -> None:
-        """Something went well: start counting anew."""
+        """Reset the budget and the backoff after a success."""
         if self._backoff.failures > WARN_AFTER:
             _log.info("%s: succeeded after %d failed tries", self._what, self._backoff.failures)
         self._since_ms = None
         self._backoff.failures = 0
 
     async def bear(self, error: WoodpeckerError) -> None:
-        """Pause after ``error``, longer each time. Raises: ``error``, once the bound is passed."""
+        """Back off after ``error``. Raises: ``error``, once the budget is used up."""
         now_ms = self._runtime.monotonic_ms()
         if self._since_ms is None:
             self._since_ms = now_ms
@@ -50,7 +52,7 @@ class RetryBudget:
 
 
 class Waiting:
-    """Bounds a wait that nobody need ever end, for a reader that does not follow."""
+    """Limits how long a reader that does not follow the tail waits for missing entries."""
 
     def __init__(self, runtime: Runtime, what: str, bound_ms: int | None) -> None:
         self._runtime = runtime
@@ -59,11 +61,11 @@ class Waiting:
         self._since_ms = runtime.monotonic_ms()
 
     def progress(self) -> None:
-        """The reader moved."""
+        """Restart the timeout, because the reader has advanced."""
         self._since_ms = self._runtime.monotonic_ms()
 
     def check(self, seq: int) -> None:
-        """Raises: Unavailable: entries that were seen as written stay away."""
+        """Raise Unavailable if entries known to be written have been unreadable for too long."""
         waited_ms = self._runtime.monotonic_ms() - self._since_ms
         if self._bound_ms is not None and waited_ms >= self._bound_ms:
             raise Unavailable(

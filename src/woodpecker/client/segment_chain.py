@@ -1,6 +1,7 @@
-"""The writer's side of the chain of segments: open, fill, roll, close; every step one CAS.
+"""The writer's operations on a log's chain of segments: open, fill, roll and close.
 
-Holds no rule: ``core/rolling.py`` says when, ``core/transitions.py`` what may be done.
+This file holds no rules. ``core/rolling.py`` decides when to roll, and ``core/transitions.py``
+which changes of the manifest are allowed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
 from woodpecker.segments.prefetch import closing
 
-DEFAULT_CUT_BYTES = 4 << 20  # until a segment says its own
+DEFAULT_CUT_BYTES = 4 << 20  # used until a segment is open and provides its own
 
 
 @dataclass(slots=True, kw_only=True)
@@ -43,10 +44,10 @@ class _Open:
     first_timestamp_us: int = 0
     last_timestamp_us: int = 0
     has_facts: bool = False
-    is_left: bool = False  # somebody wants the next one
+    is_left: bool = False  # a roll was requested
 
     def cut_to(self, found: Recovered) -> End | None:
-        """It holds what was found in it, whatever was sent; returns its end."""
+        """Replace the size and timestamps with those that recovery found, and return the end."""
         self.bytes = found.bytes
         self.first_timestamp_us = found.first_timestamp_us
         self.last_timestamp_us = found.last_timestamp_us
@@ -54,12 +55,13 @@ class _Open:
 
 
 class SegmentChain:
-    """Segments of one writer, one after the other.
+    """Writes one writer's segments in turn. Each open, roll or close is one CAS of the manifest.
 
     Attributes:
-        options: the log's, as last read; they count from the next segment on.
-        dollars: its budget by these options; None: it has none.
-        current: the open end, or None: a segment is opened when something waits.
+        options: the log's options as last read. They apply from the next segment on.
+        dollars: the log's cost budget under these options, or None if it has none.
+        current: the writer of the open segment, or None. A segment is only opened once an entry is
+            waiting.
     """
 
     def __init__(self, env: Environment, name: str, taken: TakenOver) -> None:
@@ -70,9 +72,10 @@ class SegmentChain:
         self._register = taken.register
         self._open: _Open | None = None
         self.current: SegmentWriter | None = None
-        self._ahead: tuple[Segment, SegmentWriter] | None = None  # ready for the next roll
+        self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll
         self._owner_read: asyncio.Task[bool] | None = None
-        self.on_roll: Callable[[], None] | None = None  # the open segment wants to go on elsewhere
+        # called when the open segment asks for a roll
+        self.on_roll: Callable[[], None] | None = None
 
     def _learn(self, manifest: Manifest) -> None:
         self._manifest = manifest
@@ -81,17 +84,17 @@ class SegmentChain:
 
     @property
     def timestamp_us(self) -> int:
-        """Of the last entry of the closed part, as last read."""
+        """The timestamp of the last entry in the closed segments, as last read."""
         return self._manifest.timestamp_us
 
     @property
     def next_seq(self) -> int:
-        """Where the closed part ends, as last read."""
+        """The seq after the closed segments, as last read."""
         return self._manifest.next_seq
 
     @property
     def cut_bytes(self) -> int:
-        """Target size of a block now."""
+        """The current target size of a block."""
         return DEFAULT_CUT_BYTES if self._open is None else self._open.writer.cut_bytes
 
     @property
@@ -101,13 +104,13 @@ class SegmentChain:
 
     @property
     def base_seq(self) -> int:
-        """Where the open segment begins."""
+        """The first seq of the open segment."""
         assert self._open is not None
         return self._open.segment.base_seq
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the open segment can take no block any more."""
+        """Whether the open segment can no longer accept blocks."""
         return self._open is not None and self._open.writer.slots == 0
 
     @property
@@ -124,7 +127,7 @@ class SegmentChain:
     # --- writing ---
 
     def reserve(self, size_bytes: int) -> None:
-        """Room for ``size_bytes`` more than is submitted. Raises: NotWritten."""
+        """Reserve space for ``size_bytes`` beyond what was submitted. Raises: NotWritten."""
         if self._open is not None:
             self._open.writer.reserve(size_bytes)
 
@@ -147,12 +150,12 @@ class SegmentChain:
         )
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
-        """Hand the block to the segment; it counts as its last block from here on."""
+        """Submit a block to the open segment and record it as the segment's last block."""
         at, header = self._open, block.header
         assert at is not None
         if at.blocks == 0:
             at.first_timestamp_us = header.base_timestamp_us
-            at.opened_ms = self._env.runtime.monotonic_ms()  # what is empty does not age
+            at.opened_ms = self._env.runtime.monotonic_ms()  # a segment ages from its first block
         at.blocks += 1
         at.bytes += header.size_bytes
         at.prev_digest = header.digest
@@ -164,7 +167,7 @@ class SegmentChain:
     # --- rolling ---
 
     def age_left_ms(self) -> float:
-        """Until the open segment is old enough to be closed."""
+        """Return the time until the open segment is old enough to be closed."""
         at, max_age_ms = self._open, self.options.segment_max_age_s * 1000
         if at is None or not at.blocks:
             return max_age_ms
@@ -175,7 +178,7 @@ class SegmentChain:
         return self.has_blocks and self.age_left_ms() <= 0
 
     def is_young(self, now_ms: float) -> bool:
-        """Whether neither a roll nor its preparation is due; after most blocks this is all there is to ask."""
+        """Whether it is too early to roll or prepare a roll. Most blocks need only this check."""
         at = self._open
         return (
             at is not None
@@ -184,7 +187,7 @@ class SegmentChain:
         )
 
     def is_roll_due(self) -> bool:
-        """Whether the open segment is big or old enough, or its store wants to go on elsewhere."""
+        """Whether the open segment is big or old enough to roll, or a roll was requested."""
         at = self._open
         if at is None:
             return False
@@ -193,12 +196,12 @@ class SegmentChain:
         return (is_full and at.blocks > 0) or at.writer.wants_roll or at.is_left
 
     def leave(self) -> None:
-        """The open segment is to be closed, however small it is."""
+        """Mark the open segment to be closed, however small it is."""
         if self._open is not None:
             self._open.is_left = True
 
     def is_overgrown(self) -> bool:
-        """Whether it has grown past what may wait for the metadata store."""
+        """Whether the open segment is too big to keep growing while it waits for a roll."""
         at = self._open
         return at is not None and is_overgrown(self.options, size_bytes=at.bytes, blocks=at.blocks)
 
@@ -212,9 +215,11 @@ class SegmentChain:
         )
 
     async def confirm(self) -> None:
-        """Read the manifest: that it answers, and is ours, makes it safe to choose an end soon.
+        """Read the manifest to check that the store responds and this writer still owns the log.
 
-        Raises: Unavailable: try again later. Fenced: not ours any more.
+        This makes it safe to choose the segment's end soon afterwards.
+
+        Raises: Unavailable: try again later. Fenced: another writer owns the log.
         """
         manifest = await self._read()
         if not manifest.owned_by(self.owner.log_id, self.owner.epoch, self.owner.token):
@@ -225,9 +230,9 @@ class SegmentChain:
         self._learn(manifest)
 
     async def prepare(self) -> None:
-        """Read the manifest and make the next segment ready; nothing names it yet.
+        """Read the manifest and prepare the next segment, without adding it to the manifest.
 
-        Raises: Unavailable, NotWritten: try again later. Fenced: not ours any more.
+        Raises: Unavailable, NotWritten: try again later. Fenced: another writer owns the log.
         """
         await self.confirm()
         manifest = self._manifest
@@ -258,7 +263,7 @@ class SegmentChain:
         return self._env.places.next_kind(manifest.options.mode, storage)
 
     def _is_ahead_good(self, manifest: Manifest) -> bool:
-        """Whether what is ready fits the log's options as they are now."""
+        """Whether the prepared segment still matches the log's manifest and options."""
         if self._ahead is None:
             return False
         ready, wanted = self._ahead[0], (manifest.next_segment_id, self._next_kind(manifest))
@@ -266,14 +271,15 @@ class SegmentChain:
         return is_good and not self._ahead[1].wants_roll
 
     async def open_next(self) -> None:
-        """Prepare and open a segment where none is open.
+        """Prepare and open a segment when none is open.
 
-        Raises: as ``prepare``; OutcomeUnknown: the CAS was not answered.
+        Raises: as ``prepare``; OutcomeUnknown: the CAS got no response.
         """
         await self.prepare()
         assert self._ahead is not None
         ahead, writer = self._ahead
-        # made ready while another segment was open, perhaps: it begins where that one was closed
+        # The segment may have been prepared while its predecessor was still open, so set its start
+        # to where that one was closed.
         segment = replace(
             ahead, base_seq=self._manifest.next_seq, prev_digest=self._manifest.digest
         )
@@ -285,18 +291,20 @@ class SegmentChain:
 
     @property
     def can_be_stranded(self) -> bool:
-        """Whether the open segment may lose the means to confirm what was sent, and still be closed."""
+        """Whether the open segment can become unable to confirm blocks, yet still be closed."""
         return self._open is not None and self._open.writer.can_be_stranded
 
     async def let_go(self) -> None:
-        """Send nothing any more in the open segment."""
+        """Stop sending to the open segment."""
         assert self._open is not None
         await self._open.writer.abandon()
 
     async def recover_open(self) -> Recovered:
-        """Fence the open segment, which was let go, and find its end as a taker-over would.
+        """Fence the open segment after ``let_go`` and find its end, as a take-over would.
 
-        Raises: as ``SegmentStore.recover``; Unavailable: try again. Fenced: a later opener has closed it.
+        Raises:
+            Unavailable: try again. Fenced: a later opener has closed the segment. Others as in
+                ``SegmentStore.recover``.
         """
         assert self._open is not None
         segment = self._open.segment
@@ -305,16 +313,19 @@ class SegmentChain:
         try:
             return await store.recover(ref, token=self.owner.token)
         except (NotFound, Corrupt):
-            await self.confirm()  # what is missing or strange may be the doing of a later opener
+            # A later opener may have caused the missing or unexpected data. If so, raise Fenced
+            # instead.
+            await self.confirm()
             raise
 
     async def close_open(
         self, register: Register, *, opens_next: bool = False, found: Recovered | None = None
     ) -> None:
-        """Close at what was sent, all of it acknowledged, or at the end that was found.
+        """Close the open segment after its last block, or at the end that recovery ``found``.
 
-        From here on nothing is sent in the segment, whatever becomes of the CAS. A segment without blocks is
-        dropped. ``opens_next``: the same CAS opens the segment made ready.
+        Without ``found``, all blocks must have been acknowledged. Nothing more is sent to the
+        segment, even if the CAS fails. A segment without blocks is dropped. With ``opens_next``,
+        the same CAS opens the prepared segment.
         """
         at = self._open
         assert at is not None
@@ -340,7 +351,7 @@ class SegmentChain:
         self._begin(following, writer)
 
     async def close(self, register: Register, *, clean: bool) -> None:
-        """Let everything go; with ``clean`` the open segment is closed first."""
+        """Release all resources. With ``clean``, close the open segment first."""
         try:
             if clean and self._open is not None:
                 await self.close_open(register)
@@ -352,7 +363,7 @@ class SegmentChain:
             await cancel_and_wait(self._owner_read)
 
     async def _finish(self, at: _Open) -> End | None:
-        """Nobody can append to the segment any more; None: it has no block."""
+        """Stop all appends to the segment and return its end, or None if it has no blocks."""
         if not at.blocks:
             await at.writer.abandon()
             return None
@@ -364,7 +375,8 @@ class SegmentChain:
         self, at: _Open, end: End | None, register: Register, following: Segment | None
     ) -> None:
         inline, key = register, None
-        if end is not None:  # dropped for want of blocks, it leaves the checkpoint before it
+        # A segment without blocks is dropped, which leaves the previous register checkpoint valid.
+        if end is not None:
             history = self._env.history(self._manifest)
             inline, key = await history.store_register(self.owner.log_id, at.segment.id, register)
         manifest = await self._env.catalog.change(
@@ -409,14 +421,14 @@ class SegmentChain:
     # --- reading the manifest ---
 
     async def _read(self) -> Manifest:
-        """Linearizable; a tombstone too, for it means fenced."""
+        """Read the manifest linearizably. A tombstone is returned too, as it means fenced."""
         manifest = (await self._env.catalog.load(self._name)).manifest
         if manifest is None:
             raise Fenced(f"log {self._name!r} was deleted", outcome="unknown")
         return manifest
 
     async def still_owner(self) -> bool:
-        """See ``LogWriter.still_owner``: a read that began before the call does not count."""
+        """Check ownership with a read that starts after this call. Concurrent callers share it."""
         under_way = self._owner_read
         if under_way is not None and not under_way.done():
             await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
@@ -434,9 +446,9 @@ class SegmentChain:
             return False
 
     async def find(self, segment_id: int, seq: int) -> Segment | None:
-        """The segment that begins at ``seq``, of this incarnation of the log, as the manifest shows it now.
+        """Look up a segment in the current manifest, given its id and its first seq.
 
-        None: it is not there.
+        Returns None if the segment is gone, or if the log was deleted or created again.
         """
         manifest = (await self._env.catalog.load(self._name)).manifest
         if manifest is None or manifest.is_tombstone or manifest.log_id != self.owner.log_id:
@@ -444,7 +456,7 @@ class SegmentChain:
         try:
             return await on_kept(self._env, manifest, lambda now: self._find(now, segment_id, seq))
         except NotFound:
-            return None  # deleted meanwhile
+            return None  # the log was deleted meanwhile
 
     async def _find(self, manifest: Manifest, segment_id: int, seq: int) -> Segment | None:
         async with closing(self._env.segments(manifest, from_seq=seq)) as segments:

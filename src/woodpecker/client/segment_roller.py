@@ -1,8 +1,4 @@
-"""Opens, prepares, rolls and closes the segments of one writer, as ``core/segment_life.py`` decides.
-
-There is a task only while something is to be done: it carries out one effect after another. Blocks go on being sent
-meanwhile, unless ``is_stopped``.
-"""
+"""The driver for ``core/segment_life.py``, which decides when a writer changes segments."""
 
 from __future__ import annotations
 
@@ -32,13 +28,17 @@ from woodpecker.segments.base import Recovered
 if TYPE_CHECKING:
     from woodpecker.client.group_committer import GroupCommitter
 
-RETRY_MS = 500  # between tries while a store is away
-AGE_LOOK_MS = 1_000  # at least, between looks at the age of a segment
-STRANDED_MS = 5_000  # what is in flight may take so long once the next segment is ready
+RETRY_MS = 500  # between attempts while a store is unreachable
+AGE_LOOK_MS = 1_000  # minimum interval between checks of a segment's age
+STRANDED_MS = 5_000  # how long blocks may stay in flight once the next segment is ready
 
 
 class SegmentRoller:
-    """See the module; ``is_stopped`` tells the pump to send nothing."""
+    """Opens, prepares, rolls and closes the segments of one writer.
+
+    It runs a task only while there is work, and carries out one effect at a time. The
+    ``GroupCommitter`` keeps sending blocks meanwhile, unless ``is_stopped`` is set.
+    """
 
     def __init__(self, committer: GroupCommitter) -> None:
         self.is_stopped = False
@@ -48,20 +48,19 @@ class SegmentRoller:
         self._life = Life()
         self._task: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
-        self._trouble: WoodpeckerError | None = None  # why the last effect is to be tried again
-        self._stranded: Sequence[InFlight] | None = (
-            None  # while the end of their segment is looked for
-        )
+        self._trouble: WoodpeckerError | None = None  # why the last effect must be retried
+        # The blocks that were in flight, kept while their segment is being recovered.
+        self._stranded: Sequence[InFlight] | None = None
         self._found: Recovered | None = None
 
-    # --- what happens ---
+    # --- events ---
 
     def open(self) -> None:
-        """Something waits and no segment is open."""
+        """Request a segment, because entries are waiting and none is open."""
         self._tell(Wanted(self._committer.env.runtime.monotonic_ms()))
 
     def look_ahead(self) -> None:
-        """After each block, unless the segment is young."""
+        """Roll or prepare a roll if one is due. Called after each block unless ``is_young``."""
         if self._task is not None:
             if self._chain.is_overgrown():
                 self._tell(Told.OVERGROWN)
@@ -71,17 +70,17 @@ class SegmentRoller:
             self._tell(Told.NEARLY_FULL)
 
     def look(self) -> None:
-        """Something may have changed though no block was sent."""
+        """Check whether a roll has become due although no block was sent."""
         if self._chain.is_roll_due():
             self._tell(Told.DUE)
         self._committer.kick()
 
     def end(self) -> None:
-        """The writer has ended."""
+        """Notify the state machine that the writer has failed."""
         self._tell(Told.FAILED)
 
     async def stop(self, *, at_once: bool) -> None:
-        """Nothing new begins; unless ``at_once``, what has begun to close a segment is waited for."""
+        """Stop the roller. Unless ``at_once``, let a segment that is being closed finish first."""
         self._tell(Told.LEAVING)
         if self._age_timer is not None:
             self._age_timer.cancel()
@@ -103,7 +102,7 @@ class SegmentRoller:
         self.is_stopped = not self._life.can_send
         return effect
 
-    # --- what is done ---
+    # --- effects ---
 
     async def _run(self, effect: Effect | None) -> None:
         committer = self._committer
@@ -113,7 +112,9 @@ class SegmentRoller:
         except WoodpeckerError as error:
             self._fail(error)
         except asyncio.CancelledError:
-            if self._stranded is not None or not self._life.is_leaving:  # the loop is shut down
+            # Unless the writer is closing, a cancellation means that the event loop is shutting
+            # down.
+            if self._stranded is not None or not self._life.is_leaving:
                 self._fail(Closed(f"log {committer.name!r}: this writer's task was cancelled"))
             raise
         except BaseException as error:
@@ -179,7 +180,7 @@ class SegmentRoller:
         return Told.CONFIRMED
 
     def _not_now(self, error: WoodpeckerError, *, is_vain: bool = False) -> NotNow:
-        """To be tried again. Raises: ``error``, if that is of no use."""
+        """Turn a retryable error into a ``NotNow`` event, and raise any other error."""
         if not error.retryable:
             raise error
         self._trouble = error
@@ -192,7 +193,7 @@ class SegmentRoller:
         )
 
     def _refusal(self) -> NotWritten:
-        """What to tell about entries that no store ever got."""
+        """Build the error for queued entries that cannot be sent because no segment opens."""
         if self._chain.current is not None:
             return NotWritten(
                 f"log {self._committer.name!r}: the open segment is full and the next one cannot be "
@@ -214,10 +215,10 @@ class SegmentRoller:
         return Unanswered(committer.env.runtime.monotonic_ms())
 
     async def _recover(self) -> Event:
-        """What was sent cannot be confirmed, but the next segment can be had: close as a stranger would.
+        """Recover the open segment as a take-over would, as its blocks cannot be confirmed.
 
-        Nothing of the old segment is acknowledged before that; what lies above its end is packed anew, with
-        its seqs.
+        This runs only once the next segment is ready. Nothing in the old segment is acknowledged
+        until it is closed (L7). Entries beyond its end are packed again and keep their seqs.
         """
         if self._stranded is None:
             self._stranded = self._committer.strand()
@@ -244,7 +245,7 @@ class SegmentRoller:
         )
 
     def _register(self) -> Register:
-        """As it is at the end of the segment."""
+        """Return the register as it stands at the end of the segment."""
         settled = self._committer.sessions.settled()
         if self._stranded is None or self._found is None:
             return settled
@@ -253,7 +254,7 @@ class SegmentRoller:
     # --- age ---
 
     def _arm_age_timer(self) -> None:
-        """An idle writer's segment is closed once it is old, so that it can be sealed."""
+        """Set the timer that closes an idle writer's old segment, so that it can be sealed."""
         if self._age_timer is not None:
             self._age_timer.cancel()
             self._age_timer = None
@@ -265,5 +266,6 @@ class SegmentRoller:
         self._age_timer = None
         if self._chain.is_aged():
             self._tell(Told.AGED)
-        if self._task is None:  # else its end arms the timer
+        # A running task sets the timer itself when it ends.
+        if self._task is None:
             self._arm_age_timer()

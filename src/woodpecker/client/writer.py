@@ -1,8 +1,8 @@
-"""The writer of one log, as the user sees it.
+"""The public writer of a log.
 
-The way of an append: ``append`` -> ``queue.put`` (the seq is given out) -> ``pump.run`` cuts a draft ->
-``codec.packing`` makes a block -> ``SegmentWriter.submit`` makes it durable -> the future gets its seq.
-Rules are in ``core``: ``batcher``, ``rolling``, ``segment_life``, ``producers``, ``timestamps``, ``outcomes``.
+``append`` puts an entry in the ``Queue``, which assigns its seq. The ``GroupCommitter`` packs a
+draft into a block, ``SegmentWriter.submit`` makes it durable, and the future gets the seq. The
+rules are in ``core``: batcher, rolling, segment_life, producers, timestamps and outcomes.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ Payload = bytes | bytearray | memoryview
 
 
 class LogWriter:
-    """The one writer of a log, until another one opens.
+    """The only writer of a log, until another one is opened.
 
-    Concurrency: any number of tasks of one event loop; not thread-safe. Entries get their seqs in the
-    order of the calls. The first failure after a seq was given out ends the writer; refusals before
-    that (size, ``expect_seq``, a full queue or disk) do not.
+    Concurrency: any number of tasks of one event loop; not thread-safe. Entries get their seqs in
+    call order. The first failure after a seq was assigned ends the writer. A refusal before that
+    (size, ``expect_seq``, a full queue or disk) does not.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class LogWriter:
         self._queue = self._committer.queue
         self._put_plain = self._queue.put_plain
         self._new_future: Callable[[], asyncio.Future[Any]]
-        # Without a Python frame.
+        # ``partial`` creates the future without the cost of a Python frame.
         self._new_future = partial(asyncio.Future, loop=self._committer.loop)
         self._sessions = self._committer.sessions
         self._producer = producer
@@ -61,8 +61,6 @@ class LogWriter:
         self._closed: asyncio.Future[None] | None = None
         self._foreign: Closed | None = None  # set in a forked child
         refuse_after_fork(self)
-
-    # --- appending ---
 
     async def append(
         self,
@@ -108,11 +106,11 @@ class LogWriter:
         timestamp_us: int | None = None,
         expect_seq: int | None = None,
     ) -> asyncio.Future[Any]:
-        """Put one entry in the queue; the future gives its seq once durable. First in, first out.
+        """Queue one entry, in FIFO order. The future returns its seq once it is durable.
 
         Raises:
-            Overloaded: the queue is full; await ``ready()``. Others as ``append``; the future fails
-            with what ``append`` would raise after the seq was given out.
+            Overloaded: the queue is full; await ``ready()``. Others as in ``append``; errors after
+                the seq was assigned are set on the future.
         Cancellation of the future: the entry may still become durable.
         """
         if headers is None and timestamp_us is None and expect_seq is None:
@@ -120,14 +118,14 @@ class LogWriter:
             if future is not None:
                 return future
         data = as_payload(payload)
-        # Nobody overtakes who waits.
+        # Do not overtake appends that are waiting for queue space.
         if self._committer.room.is_crowded and self._committer.shut is None:
             pairs = None if headers is None else [as_headers(headers)]
             raise self._queue.overloaded(cost_of(len(data), 1, pairs))
         return self._submit(data, headers, timestamp_us, expect_seq)
 
     def _submit_plain(self, payload: Payload) -> asyncio.Future[Any] | None:
-        """Put one entry in the quick way, or None: it has to be looked at. The hot path."""
+        """Queue one entry on the fast path, or return None if it needs the full checks."""
         if type(payload) is not bytes:
             return None
         future = self._new_future()
@@ -170,17 +168,17 @@ class LogWriter:
         producer_epoch: int | None = None,
         column: bytes = b"",
     ) -> range:
-        """Append entries that belong together: contiguous, all or nothing, one block.
+        """Append entries atomically, with contiguous seqs and in one block.
 
         Args:
             entries: payloads or ``Entry`` values; at most 128 MiB together; may be empty if it has
                 neither ``sequence`` nor ``column``.
-            sequence: number of this batch in the producer's session; a repeat returns the first result.
-            producer, producer_epoch: of another session granted by ``grant_producer``.
+            sequence: the batch's number in the producer session; a repeat returns the first result.
+            producer, producer_epoch: select another session, granted by ``grant_producer``.
             column: opaque bytes kept with the batch, at most 64 KiB.
         Returns:
             Their seqs.
-        Raises, Cancellation: as ``append``; Conflict too for a gap, an older epoch, an unknown producer.
+        Raises, Cancellation: as ``append``; also Conflict for a gap, old epoch or unknown producer.
         """
         payloads, size, headers, stamps = columns_of(entries)
         mark = self._mark(len(payloads), sequence, producer, producer_epoch, column)
@@ -200,13 +198,13 @@ class LogWriter:
         timestamps_us: Sequence[int] | None = None,
         column: bytes = b"",
     ) -> asyncio.Future[Any]:
-        """As ``append_many``, put in the queue at once; the future gives the range once durable.
+        """Queue entries like ``append_many``. The future returns their seqs once they are durable.
 
-        The entries get the seqs from ``next_seq`` on, as it was before the call.
+        The first entry gets the value that ``next_seq`` had before the call.
 
         Args:
-            headers, timestamps_us: one for each of ``entries``, which are payloads then; a ``range`` of
-                timestamps costs next to nothing.
+            headers, timestamps_us: one per entry; ``entries`` must then be plain payloads. A
+                ``range`` of timestamps costs almost nothing.
             column: as for ``append_many``.
         Raises: Overloaded: the queue is full; await ``ready()``. Others as ``append_many``.
         Cancellation of the future: the entries may still become durable.
@@ -220,7 +218,7 @@ class LogWriter:
                     f"{len(given)} headers or timestamps for {len(payloads)} entries: one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
-        # Nobody overtakes who waits.
+        # Do not overtake appends that are waiting for queue space.
         if self._committer.room.is_crowded and self._committer.shut is None:
             raise self._queue.overloaded(cost_of(size, len(payloads), pairs))
         return self._submit_many(payloads, size, pairs, stamps, None, mark)
@@ -308,20 +306,20 @@ class LogWriter:
             )
 
     async def grant_producer(self, producer: str) -> int:
-        """Open a producer session on this writer; return its epoch, durable before it is given out.
+        """Open a producer session on this writer and return its epoch once that is durable.
 
-        Sequences go on after the newest batch of that producer; older epochs are refused from here on.
+        Sequences continue after the producer's newest batch. Older epochs are refused from now on.
         """
         controls, epoch = self._sessions.grant(producer)
         await self._append_controls(controls)
         return epoch
 
     async def drop_producer(self, producer: str) -> None:
-        """Forget a producer session; its batches are refused from here on. Decided by the caller."""
+        """Forget a producer session, so that its batches are refused from now on."""
         await self._append_controls([DropProducer(id=producer)])
 
     async def open_session(self) -> None:
-        """Grant the session named at ``open_writer(producer=)``, if one was."""
+        """Grant the session that was named in ``open_writer(producer=)``, if any."""
         if self._producer is not None:
             self._producer_epoch = await self.grant_producer(self._producer)
 
@@ -341,24 +339,22 @@ class LogWriter:
         self._committer.flush_soon()
         return futures
 
-    # --- waiting ---
-
     async def ready(self) -> None:
-        """Wait until ``submit`` would take what it refused last. Raises: what has ended the writer."""
+        """Wait until the last refused ``submit`` would fit. Raises: the writer's fatal error."""
         refused, self._queue.refused_bytes = self._queue.refused_bytes, ENTRY_OVERHEAD_BYTES
         await self._wait_for_room(refused)
 
     async def flush(self) -> None:
-        """Wait until everything put in so far is durable; linger is cut short.
+        """Wait until everything submitted so far is durable, without lingering.
 
-        Raises: what has ended the writer. Cancellation: nothing changes.
+        Raises: the error that ended the writer. Cancellation: nothing changes.
         """
         await self._committer.flush()
 
     def reserve(self, size_bytes: int) -> int:
-        """Make sure that ``submit`` of ``size_bytes`` would be admitted now; return the seq it would get.
+        """Check that a ``submit`` of ``size_bytes`` would be admitted now, and return its seq.
 
-        Raises: Overloaded, NotWritten, Closed and what has ended the writer.
+        Raises: Overloaded, NotWritten, Closed, or the error that ended the writer.
         """
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
@@ -375,8 +371,6 @@ class LogWriter:
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
 
-    # --- state ---
-
     @property
     def visible(self) -> int:
         """The seq after the last entry that every reader is guaranteed to see."""
@@ -384,7 +378,7 @@ class LogWriter:
 
     @property
     def next_seq(self) -> int:
-        """The seq that the next entry put in will get."""
+        """The seq that the next submitted entry will get."""
         return self._queue.next_seq
 
     @property
@@ -404,30 +398,28 @@ class LogWriter:
 
     @property
     def ended_by(self) -> WoodpeckerError | None:
-        """What has ended this writer, or None: then it takes appends until it is closed."""
+        """The error that ended this writer, or None if it accepts appends until it is closed."""
         return self._committer.error
 
     async def still_owner(self) -> bool:
-        """Whether the log is still this writer's, by a read begun after the call. Raises: Unavailable."""
+        """Check, with a fresh read, that this writer still owns the log. Raises: Unavailable."""
         self._check_process()
         return await self._committer.chain.still_owner()
 
     def roll(self) -> None:
-        """Begin a new segment soon, by the log's options as they are then. Appends go on meanwhile."""
+        """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
         self._check_process()
         self._committer.roll()
 
-    # --- ends ---
-
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
-        """What became of the entries whose outcome was unknown; only reads, fences no writer.
+        """Find out what happened to entries with an unknown outcome, without fencing any writer.
 
         Returns:
-            By the seq each entry was given: its seq if it is in the log, ``NotWritten`` if it never
-            will be, ``OutcomeUnknown`` while no writer has closed the segment (ask again later). It
-            speaks of the entry that has the seq: one whose future was cancelled may have been
-            refused since, without a word, and its seq given to another.
-        Raises: Unavailable, NotFound: nothing is known now.
+            For each assigned seq: the seq if the entry is in the log, ``NotWritten`` if it never
+                will be, or ``OutcomeUnknown`` until a writer closes the segment (ask again later).
+                An entry whose future was cancelled may have been refused silently; the result then
+                describes the entry that reused its seq.
+        Raises: Unavailable, NotFound: the outcome cannot be determined now.
         """
         self._check_process()
         answers: dict[int, int | NotWritten | OutcomeUnknown] = {}
@@ -458,20 +450,21 @@ class LogWriter:
             await end[0]
         finally:
             await self.close()
-        # The end stands, but the manifest does not say so yet.
+        # The end block is durable, but the manifest does not record the end yet.
         if self._committer.error is not None:
             raise copy(self._committer.error)
         return self._committer.visible
 
     async def close(self) -> None:
-        """Drain, close the segment, let go. Idempotent; a writer that has ended just lets go.
+        """Flush, close the segment and clean up. Idempotent; a failed writer only cleans up.
 
-        A segment that cannot be closed now is left to the next opener: what it holds is durable.
-        Raises: what makes the entries put in so far fail, if they do.
+        A segment that cannot be closed now is left to the next opener; its entries are durable.
+
+        Raises: the error that made entries submitted so far fail, if any.
         Cancellation: nothing acknowledged is lost; the next opener recovers the segment.
         """
         if self._foreign is not None:
-            return  # tasks, sockets and the segment are the parent's
+            return  # the tasks, sockets and segment belong to the parent process
         if self._closed is not None:
             await asyncio.shield(self._closed)
             return
@@ -484,7 +477,7 @@ class LogWriter:
             self._closed.set_result(None)
 
     def on_fork(self) -> None:
-        """In a forked child: this writer belongs to the parent, segment and tasks too."""
+        """Disable this writer in a forked child: its segment and tasks belong to the parent."""
         self._foreign = Closed("this writer belongs to the process that opened it: open one here")
         self._committer.error = self._committer.shut = self._foreign
 

@@ -1,8 +1,9 @@
-"""Group commit: collecting entries into drafts of blocks, and when to cut one.
+"""The rules of group commit: entries collect in a draft until it is cut into a block.
 
-There is no tick. A full draft is cut as soon as a slot is free; a partial one only when the store is
-idle enough, or its linger has ended, or a flush waits. So at low load an append is flushed at once,
-and under load blocks grow by themselves.
+There is no fixed flush interval. A draft that is full, or that a flush waits for, is cut as soon as
+a slot is free. A partial draft is cut once its linger has ended and few enough blocks are in
+flight. At low load an append is therefore written at once, and under load blocks grow by
+themselves.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ HeaderList = Sequence[tuple[bytes, bytes]]
 
 
 class BatchMark(Struct, frozen=True, kw_only=True, gc=False):
-    """A batch inside a draft: ``count`` entries from index ``first``; producer columns if it has any.
+    """Describes a batch within a draft: ``count`` entries from index ``first``, and its producer.
 
-    ``producer`` is "" for a batch that only carries an opaque caller ``column``.
+    ``producer`` is "" for a batch that only carries the caller's opaque ``column``.
     """
 
     first: int
@@ -31,10 +32,10 @@ class BatchMark(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Draft:
-    """Entries of one block to be, in order; mutable, owned by one writer.
+    """The entries of a future block, in order. It is mutable and owned by one writer.
 
-    Columns other than payloads stay None until an entry needs them, so the plain case costs two list
-    appends and an addition. ``headers`` and ``timestamps`` have one item per entry once they exist.
+    ``headers`` and ``timestamps`` stay None until an entry needs them, so a plain entry costs only
+    two list appends and an addition. Once they exist, they have one item per entry.
     """
 
     __slots__ = (
@@ -52,13 +53,13 @@ class Draft:
         self.payloads: list[bytes | bytearray | memoryview] = []
         self.payload_bytes = 0
         self.headers: list[HeaderList] | None = None
-        self.timestamps: list[int] | None = None  # as to be stored, never decreasing
+        self.timestamps: list[int] | None = None  # the values to store, never decreasing
         self.batches: list[BatchMark] = []
         self.controls: list[Control] = []
 
     @property
     def count(self) -> int:
-        """Entries so far; 0 for a pure control block."""
+        """The number of entries, which is 0 for a block with only control records."""
         return len(self.payloads)
 
     @property

@@ -1,12 +1,14 @@
-"""Who may start on a store where others may live, and under which name (pure).
+"""Pure rules for whether a process may start on a shared store, and under which name.
 
-Members of a cluster find one another through the records of the store. A record outlives its process, so whoever
-wants a name first asks the address on record.
+Members of a cluster find each other through records in the store. A record outlives its process, so
+a process that wants a name first probes the recorded address.
 
-[C40] No process that lives loses its name to a member. An answer of that very process settles it, and so does a
-refused connection. After silence the record itself is watched: a living process rewrites it within a session. A
-loopback address means another machine to each, so there only an answer counts. The name is then taken by a
-compare-and-swap over the record that was judged, and written again by whoever begins to answer.
+A live process never loses its name to a member (C40). A response from that same process proves it
+alive, and a refused connection proves it gone. If there is no response, the record is watched
+instead, because a live process rewrites it within a session. A loopback address may belong to
+another machine, so a refused connection proves nothing there. The name is then taken by a
+compare-and-swap on the record that was examined, and the record is written again once the new
+process starts serving.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ NAME = "member-"
 
 
 class Manner(StrEnum):
-    """How a process takes part."""
+    """The way in which a process takes part in serving a store."""
 
     ALONE = "alone"  # `up` without --advertise: a whole service
     MEMBER = "member"  # `up --advertise`
@@ -27,7 +29,7 @@ class Manner(StrEnum):
 
 
 class Answer(StrEnum):
-    """What came back from the address on record."""
+    """The result of probing the address in a process's record."""
 
     ITSELF = "itself"
     ANOTHER = "another"  # a process that is not the one on record, or has another store
@@ -36,7 +38,7 @@ class Answer(StrEnum):
 
 
 class MemberPresence(StrEnum):
-    """Of a process on record."""
+    """Whether the process that a record describes is still alive."""
 
     LIVES = "lives"
     GONE = "gone"
@@ -72,5 +74,5 @@ def obstacle(newcomer: Manner, there: Manner) -> str:
 
 
 def free_name(taken: Collection[str]) -> str:
-    """The lowest ``member-N`` that nobody has. ``taken``: of processes that may live, and of all journals."""
+    """Return the lowest ``member-N`` not ``taken`` by a possibly live process or by a journal."""
     return next(name for number in count(1) if (name := f"{NAME}{number}") not in taken)

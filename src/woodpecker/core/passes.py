@@ -1,10 +1,12 @@
-"""Proofs in the headers of a call: whoever makes it knows a key, and the key itself is never sent. Pure.
+"""Request signatures, which prove that the caller knows a key without sending the key. Pure.
 
-``Woodpecker USER/TIME/PROOF[/PROOF]``: each proof is made as in SCRAM (``scram.py``), over user, time and the path
-that is called. A server checks it with what it stores of the key. USER "" stands for a member of the cluster,
-whose key is the cluster's secret. Two proofs: while a secret changes, the old and the new one are shown.
+The header is ``Woodpecker USER/TIME/PROOF[/PROOF]``. Each proof is computed as in SCRAM
+(``scram.py``) over the user, the time and the request path. The server verifies it against its
+stored form of the key. An empty USER stands for a member of the cluster, whose key is the cluster's
+secret. While a secret is being rotated, the header carries a proof for both the old and the new
+one.
 
-Whoever overhears a proof can repeat that one call for ``LIFE_MS``; only TLS prevents it.
+An eavesdropper can replay that one call for ``LIFE_MS``. Only TLS prevents this.
 """
 
 from __future__ import annotations
@@ -19,30 +21,30 @@ from woodpecker.core.scram import StoredKey, salted, stored_of
 from woodpecker.errors import InvalidRequest
 
 SCHEME = "Woodpecker "
-LIFE_MS = 300_000  # clocks may differ by so much
+LIFE_MS = 300_000  # the tolerated clock skew
 MOST_PROOFS = 4
-KEY_PREFIX = "wpk_"  # lets people and scanners see what it is
+KEY_PREFIX = "wpk_"  # lets people and secret scanners recognize a key
 SALT_BYTES = 12
-KEY_BYTES = 36  # with the salt at its front: all keys of a user begin alike
+KEY_BYTES = 36  # includes the leading salt, which is the same in all keys of a user
 _LONGEST = 2048
 _HASH = "sha256"
 
 
 class BadPass(Exception):
-    """A header that proves nothing."""
+    """Raised for a malformed signature header."""
 
 
 # --------------------------------------------------------------------------------------------- keys
 
 
 def key_text(random: bytes) -> str:
-    """A key as its user gets it, of ``KEY_BYTES`` random bytes; the first ones are the user's salt."""
+    """Format ``KEY_BYTES`` random bytes, which start with the user's salt, as a key."""
     assert len(random) == KEY_BYTES
     return KEY_PREFIX + urlsafe_b64encode(random).decode()
 
 
 def salt_of(key: str) -> bytes:
-    """Raises: InvalidRequest: it is no key."""
+    """Return the salt of a key. Raises: InvalidRequest: the text is not a key."""
     try:
         data = urlsafe_b64decode(key.removeprefix(KEY_PREFIX))
     except ValueError:
@@ -54,14 +56,17 @@ def salt_of(key: str) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestSignature:
-    """What proofs are made with."""
+    """The user name and salted key with which requests are signed."""
 
     user: str = ""
     salted: bytes = field(repr=False)
 
 
 def user_pass(credential: str) -> RequestSignature:
-    """Of ``USER:KEY``, as ``woodpecker user add`` shows it. Takes a millisecond. Raises: InvalidRequest."""
+    """Derive the signing key from ``USER:KEY``, as printed by ``woodpecker user add``.
+
+    This takes about a millisecond. Raises: InvalidRequest.
+    """
     user, colon, key = credential.strip().rpartition(":")
     if not colon or not user:
         raise InvalidRequest("a key is given with its user, as USER:KEY")
@@ -69,7 +74,7 @@ def user_pass(credential: str) -> RequestSignature:
 
 
 def member_pass(secret: bytes) -> RequestSignature:
-    """Of the cluster's secret."""
+    """Derive a cluster member's signing key from the cluster's secret."""
     return RequestSignature(salted=hmac.digest(secret, b"woodpecker member", _HASH))
 
 
@@ -77,7 +82,7 @@ def member_pass(secret: bytes) -> RequestSignature:
 
 
 def header(passes: Sequence[RequestSignature], path: str, now_ms: int) -> str:
-    """The header of one call. ``passes``: of one user."""
+    """Build the header for one call. All ``passes`` must belong to the same user."""
     user = passes[0].user
     text = _text(user, now_ms, path)
     proofs = (urlsafe_b64encode(_proof(one, text)).decode() for one in passes[:MOST_PROOFS])
@@ -86,7 +91,7 @@ def header(passes: Sequence[RequestSignature], path: str, now_ms: int) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shown:
-    """A header as a server has read it; nothing is checked yet."""
+    """A signature header that has been parsed but not yet verified."""
 
     user: str
     at_ms: int
@@ -94,11 +99,11 @@ class Shown:
     proofs: tuple[bytes, ...]
 
     def is_timely(self, now_ms: int) -> bool:
-        """Whether it was made about now."""
+        """Whether the header's time is within ``LIFE_MS`` of now."""
         return abs(now_ms - self.at_ms) <= LIFE_MS
 
     def fits(self, keys: Iterable[StoredKey]) -> StoredKey | None:
-        """The one of ``keys`` that a proof was made with."""
+        """Return the key with which one of the proofs was made, or None."""
         for key in keys:
             signature = hmac.digest(key.stored, self.text, _HASH)
             for proof in self.proofs:
@@ -109,7 +114,7 @@ class Shown:
 
 
 def read(value: str, path: str) -> Shown:
-    """Raises: BadPass: it is not of this form."""
+    """Parse a signature header. Raises: BadPass: it is malformed."""
     parts = value.removeprefix(SCHEME).split("/")
     if len(value) > _LONGEST or not 3 <= len(parts) <= 2 + MOST_PROOFS:
         raise BadPass("a header of another form")
@@ -126,7 +131,7 @@ def read(value: str, path: str) -> Shown:
 
 
 def stored_pass(given: RequestSignature) -> StoredKey:
-    """What a server keeps to check the proofs of ``given``."""
+    """Return the stored key with which a server verifies proofs made with ``given``."""
     return stored_of(given.salted, _HASH)
 
 

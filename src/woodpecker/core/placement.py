@@ -1,18 +1,20 @@
-"""Which nodes hold the next segment: weighted by load, spread over zones and groups, never twice the same.
+"""Chooses the nodes for the next segment, weighted by load and spread over zones and groups.
 
-Pure and deterministic: chance comes in as numbers. In order of importance, most important first:
+No node is chosen twice. The rules are pure and deterministic, as the caller passes in the random
+numbers. The criteria are, most important first:
 
-1. **Standing.** Nodes that just failed, that are being drained or are full are taken only if fewer than
-   two better ones exist (so a drain comes to its end, and two of two go on where a third is in doubt).
-   Nodes that are out (silent, stopped, drained) never.
-2. **Number.** As many as the log asks for, else 3, else 2.
-3. **Place.** ``placement_zones`` and ``placement_groups`` first, then the strategy, zones before groups:
-   ``multi``: as few members as possible share a zone (group); ``single``: as few zones (groups) as possible;
-   ``random``: no matter. ``affinity`` *soft* stops at the best there is. *Hard* insists: nodes of the
-   listed places only; ``single`` is one; ``multi``: no zone holds more than N - A members (one, for two of
-   two), so that losing a whole zone stops nothing and loses nothing.
-4. **Load.** Nodes above their soft watermark only where the place needs them. Among what is left, chance,
-   weighted: who holds twice as much is chosen far less often.
+1. **Fitness.** Nodes that failed recently, are draining or are full are used only if fewer than two
+   better ones exist. A drain can therefore finish, and a log continues on two nodes when the third
+   is in doubt. Unresponsive, stopped and drained nodes are never used.
+2. **Count.** As many replicas as the log asks for, otherwise 3, otherwise 2.
+3. **Location.** ``placement_zones`` and ``placement_groups`` come first and the strategy second,
+   with zones before groups. ``multi`` puts as few replicas as possible in the same zone or group,
+   ``single`` uses as few zones or groups as possible, and ``random`` ignores them. Soft
+   ``affinity`` accepts the best available choice. Hard affinity uses only the listed locations, and
+   requires exactly one for ``single``. For ``multi`` it allows at most N - A replicas per zone (one
+   if there are two replicas), so that losing a zone causes no outage or data loss.
+4. **Load.** Nodes above their soft watermark are used only if the location requires them. The rest
+   are drawn at random, weighted so that a node with twice the load is chosen far less often.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ STRATEGIES = tuple(_WISHES)
 
 
 class NodeFitness(IntEnum):
-    """How a node may be used; lower is better."""
+    """How suitable a node is for a new segment. Lower is better."""
 
     FINE = 0
     AVOIDED = 1  # it failed lately
@@ -65,7 +67,7 @@ class NodeFitness(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidate:
-    """A node as placement sees it; ``why`` says what is wrong with it, for people."""
+    """A node as placement sees it. ``why`` describes its problem, if any, for error messages."""
 
     node: str
     incarnation: str = ""
@@ -80,7 +82,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """What a log asks for."""
+    """The placement that a log's options ask for."""
 
     replicas: int = 3
     strategy: str = "multi-az-multi-rg"
@@ -147,7 +149,7 @@ def contradiction(options: Options) -> str | None:
     return None
 
 
-# --- choosing ----------------------------------------------------------------------------------------
+# --- choosing ---
 
 
 def choose(
@@ -172,11 +174,11 @@ def choose(
 def is_better_known(
     candidates: Sequence[Candidate], rule: Rule, members: Sequence[tuple[str, str]]
 ) -> bool:
-    """Whether a segment on ``members`` (node, incarnation) had better be closed and go on elsewhere.
+    """Whether a segment on ``members`` (node, incarnation) should be rolled to other nodes.
 
-    True if more members can be had; if one is draining and can be done without; if one takes no blocks or
-    is above its soft watermark, and as many others can be had that are fine. Never true of what
-    ``choose`` has just chosen, whatever the chances were.
+    True if more replicas are available, if a draining one can be spared, or if one refuses blocks
+    or is above its soft watermark and enough healthy nodes exist. Never true for an ensemble that
+    ``choose`` has just returned, whatever the random numbers were.
     """
     known = {(c.node, c.incarnation): c for c in candidates}
     now = [known.get(member, Candidate(node="", standing=NodeFitness.OUT)) for member in members]
@@ -213,7 +215,7 @@ def _safe_share(size: int) -> int:
 
 
 def _ranked(candidates: Sequence[Candidate], chances: Sequence[float]) -> list[Candidate]:
-    """In a random order that prefers those with little to do: a weighted draw without replacement."""
+    """Shuffle the candidates by a weighted draw without replacement that favors low load."""
     assert len({c.node for c in candidates}) == len(candidates) == len(chances)
     costs = [c.unsealed_bytes + c.unsealed_segments * SEGMENT_COST_BYTES for c in candidates]
     scale = max(sum(costs) / max(1, len(costs)), SCALE_BYTES)
@@ -241,7 +243,11 @@ def _placed(ranked: Sequence[Candidate], size: int, rule: Rule) -> tuple[Candida
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Level:
-    """How well a wish is granted: at most ``most`` members alike, of ``few`` zones or groups in all."""
+    """One degree of satisfying a ``Wish``.
+
+    At most ``most`` replicas share a zone or group. For ``single``, ``few`` is how many zones or
+    groups may be used in total.
+    """
 
     wish: Wish
     most: int
@@ -345,7 +351,10 @@ def _path(
     per_zone: int,
     per_group: int,
 ) -> list[tuple[str, str]] | None:
-    """Cells (zone, group) to add, take back, add, ... from a zone with room to a group with room."""
+    """Find an augmenting path from a zone with spare capacity to a group with spare capacity.
+
+    The path lists (zone, group) cells that are alternately added and removed.
+    """
     waiting: list[tuple[str, list[tuple[str, str]]]] = [
         (zone, []) for zone in dict.fromkeys(zone for zone, _ in free) if zones[zone] < per_zone
     ]

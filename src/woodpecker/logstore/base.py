@@ -1,6 +1,6 @@
-"""Ports between a node, which holds copies, and its keeper, which knows the cluster around it.
+"""The ports between a LogStore node, which stores segment copies, and its maintenance.
 
-``Maintenance`` is implemented by ``maintenance.py`` with a client of its own, ``Holder`` by the node.
+``maintenance.py`` implements ``Maintenance`` with its own client. The node implements ``Holder``.
 """
 
 from __future__ import annotations
@@ -16,83 +16,88 @@ from woodpecker.core.replica import Identity
 
 
 class Maintenance(Protocol):
-    """Looks after what a node holds: seals it, finds out what may go."""
+    """Seals the segments that a node holds, and finds out which copies may be deleted."""
 
     def tell(self, name: str) -> None:
-        """The manifest of log ``name`` has moved, or a copy of it appeared here. Returns at once."""
+        """Report that the log's manifest changed or that a copy appeared here. Returns at once."""
 
     async def upload(self, name: str, log_id: str, segment_id: int, end: End) -> None:
         """Write the sealed object of a segment that ends at ``end``, from this node's copy.
 
-        Raises: NotFound, Conflict: the manifest has moved on. Unavailable, OutcomeUnknown, Corrupt.
+        Raises: NotFound, Conflict: the manifest has changed. Unavailable, OutcomeUnknown, Corrupt.
         """
 
     async def get_object(
         self, storage: str, key: str, start: int, length: int | None
     ) -> tuple[int | None, Buffer]:
-        """Size (None: not there) and bytes of a sealed object, page or register.
+        """Return the size (None if missing) and bytes of a sealed object, page or register.
 
-        Perhaps fewer bytes than asked for: 8 MiB at most. ``start`` below 0 counts from the end.
-        Raises: InvalidRequest: another kind of key. Unavailable.
+        At most 8 MiB are returned, even if more was requested. A negative ``start`` counts from the
+        end.
+
+        Raises: InvalidRequest: the key is of another kind. Unavailable.
         """
 
     async def prove(self) -> Proof:
-        """Show which store this node has, to one who found it through a store. Raises: Unavailable."""
+        """Prove to a client that found this node through a store that both use the same store.
+
+        Raises: Unavailable.
+        """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeldSegment:
-    """A copy on this node that is not below its log's floor."""
+    """A segment copy on this node that is not below its log's floor."""
 
     segment_id: int
-    incarnation: str  # of the node, that it was written under
-    size_bytes: int  # of its blocks as stored; 0: only a fence
-    idle_ms: float  # since its writer was last heard of: a block, an Advance
+    incarnation: str  # the node's incarnation when the copy was written
+    size_bytes: int  # stored size of its blocks; 0 if it has only a fence
+    idle_ms: float  # time since its writer last sent a block or an Advance
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unsealed:
-    """Totals over all copies with blocks that are not below their log's floor, queued ones included."""
+    """Totals over all copies that have blocks, queued or synced, and are not below their floor."""
 
     segments: int
     size_bytes: int
 
 
 class Holder(Protocol):
-    """What a keeper needs of its node. All calls from the loop's thread."""
+    """The view that ``Maintenance`` has of its node. All calls run on the event loop's thread."""
 
     @property
     def identity(self) -> Identity:
-        """Name and incarnations of the node."""
+        """The name and incarnations of the node."""
 
     @property
     def pressure(self) -> int:
-        """0 fine, 1 soft watermark, 2 hard watermark: blocks are refused."""
+        """Disk pressure: 0 is normal, 1 the soft watermark, 2 the hard one (blocks are refused)."""
 
     @property
     def synced(self) -> int:
-        """Number of the record up to which the journal is synced, exclusive."""
+        """The number of the first journal record that is not synced yet."""
 
     def held_logs(self) -> Sequence[tuple[str, str]]:
-        """(log id, name) of each log with copies here, a fence without blocks counts as one."""
+        """List (log id, name) for each log with copies here, counting fences without blocks."""
 
     def held_segments(self, log_id: str) -> Sequence[HeldSegment]:
-        """Copies of one log, by segment id; empty if there are none."""
+        """List the copies of one log, ordered by segment id."""
 
     def unsealed(self) -> Unsealed:
-        """Running totals: cheap, asked for with every beat of the session."""
+        """Return running totals. This must be cheap, because every heartbeat calls it."""
 
     async def set_floor(self, log_id: str, floor: int) -> None:
-        """Forget the copies of segments below ``floor``, for ever (``core.replica.new_floor``).
+        """Permanently forget the copies of segments below ``floor`` (``core.replica.new_floor``).
 
-        Returns when the floor is in the journal and synced. Raises: Unavailable: the node stops.
+        Returns once the floor is synced to the journal. Raises: Unavailable: the node is stopping.
         """
 
     def set_end(self, log_id: str, segment_id: int, end_block: int) -> None:
-        """A manifest shows the segment closed at this block (``Replica.end``). Idempotent."""
+        """Record the block at which the manifest closed a segment (``Replica.end``). Idempotent."""
 
     def refuse_new(self, *, refuse: bool) -> None:
-        """Whether to refuse blocks, a writer's or a recoverer's, of segments without any block here.
+        """Set whether to refuse appended or repaired blocks of segments that have no block here.
 
-        A drained node does: what is said to be safe to end must stay so. Refused with ``unavailable``.
+        A drained node refuses them with ``unavailable``, so that it remains safe to stop.
         """

@@ -1,15 +1,4 @@
-"""The journal of a node: one sequence of records for all its copies, synced in groups.
-
-What is put while a group is being written forms the next one. Groups are written one after another, each
-synced before the next begins, so "synced up to here" covers everything before; whoever put a record is
-told in the order of the records. Two groups may be handed to the disk, so that it need not wait for the
-event loop; the second one only when it is full.
-
-A failed write or sync is final: nothing is written after it, and everybody who waits is told.
-
-Files: one is being written, the next one is there already (``prepare``). A file that was begun is finished
-or left; nothing is ever written again where something was acknowledged.
-"""
+"""The journal of a node: one sequence of records for all its copies, with group commit."""
 
 from __future__ import annotations
 
@@ -40,21 +29,31 @@ from woodpecker.logstore.disk import Disk, JournalFile
 from woodpecker.logstore.group import Done, Group, Stage
 from woodpecker.runtime.runtime import Runtime
 
-GROUP_BYTES = 8 << 20  # a group is not added to above this
-FULL_BYTES = 1 << 20  # a group that may wait behind the one being written
+GROUP_BYTES = 8 << 20  # a group stops growing at this size
+FULL_BYTES = 1 << 20  # from this size a group may queue behind the one being written
 GROUPS_AT_DISK = 2
-LARGE_BYTES = 64 << 10  # a block from this size on gets a place of its own
+LARGE_BYTES = 64 << 10  # blocks from this size on get their own buffer
 _LATENCIES = 1024
 
 
 class Journal:
-    """See the module. One event loop.
+    """Writes records to the journal files and syncs them in groups. Use it on one event loop.
+
+    Records that arrive while a group is being written form the next group. Each group is synced
+    before the next is written, so a sync covers all earlier records, and callbacks run in record
+    order. A second group is handed to the disk early if it is full, so that the disk need not wait
+    for the event loop.
+
+    A failed write or sync is final: nothing more is written, and every waiter gets the error.
+
+    One file is written while the next already exists (see ``prepare``). A file that was started is
+    either finished or abandoned, and acknowledged data is never overwritten.
 
     Args:
-        files: those that are there already, open for reading.
-        next_file, next_record: numbers that were never used.
-        on_rotate: told when a new file has been begun; something must then call ``prepare`` soon.
-        on_failure: told once, with the error that ended the journal.
+        files: the existing files, open for reading.
+        next_file, next_record: numbers that have never been used.
+        on_rotate: called when a new file is started. The owner must then call ``prepare`` soon.
+        on_failure: called once, with the error that ended the journal.
     """
 
     def __init__(
@@ -74,7 +73,7 @@ class Journal:
         self.files = files
         self.current = next_file  # the file that records are put into
         self.failure: Unavailable | None = None
-        self.queued_bytes = 0  # payloads put and not yet synced
+        self.queued_bytes = 0  # payload bytes that are not synced yet
         self.queued_records = 0
         self.syncs = 0
         self.synced_record = next_record  # all records before this one are on the disk
@@ -85,13 +84,13 @@ class Journal:
         self._state = state
         self._file_bytes = file_bytes
         self._next_record = next_record
-        self._end = 0  # offset in the current file behind all groups; 0: it was not begun
+        self._end = 0  # offset after all finished groups in the current file; 0 if not started
         self._seed = seed_of(state.incarnations[0], next_file)
         self._stage = Stage(buffers)
         self._open: Group | None = None
-        self._waiting: deque[Group] = deque()  # the open one is the last of them
+        self._waiting: deque[Group] = deque()  # the open group is the last of these
         self._at_disk: deque[Group] = deque()
-        self._telling: list[Done] | None = None  # of a synced group, while they are being told
+        self._telling: list[Done] | None = None  # a group's callbacks, while they are being called
         self._is_scheduled = False
         self._is_settling = False
         self._on_rotate = on_rotate
@@ -104,7 +103,7 @@ class Journal:
         self, kind: Kind, payload: Buffer = b"", done: Done | None = None, *, era: int = 0,
         log_id: str = "", segment_id: int = 0, epoch: int = 0, block: int = NO_BLOCK,
     ) -> None:  # fmt: skip
-        """Put a record that carries no block. Raises: Unavailable: the journal has failed."""
+        """Append a record that carries no block. Raises: Unavailable: the journal has failed."""
         group = self._group(len(payload), in_place=False)
         view, at, _ = group.small(payload)
         put_record(
@@ -118,10 +117,10 @@ class Journal:
         self, kind: Kind, payload: memoryview, done: Done, *, is_placed: bool, era: int,
         log_id: str, segment_id: int, epoch: int, block: int,
     ) -> RecordPlace:  # fmt: skip
-        """Put a block; returns where its record will lie.
+        """Append a block and return the location of its record.
 
-        ``is_placed``: the payload is a view from ``Buffers.for_block`` that nobody will write to any more:
-        it is not copied, and what lies around it is overwritten.
+        ``is_placed`` means that the payload is a view from ``Buffers.for_block`` that nobody will
+        modify. It is then not copied, and the bytes around it are overwritten.
 
         Raises: Unavailable: the journal has failed.
         """
@@ -144,7 +143,10 @@ class Journal:
         return group.file, offset
 
     def when_synced(self, done: Done) -> None:
-        """Call ``done`` when all that was put so far is synced, and all before were told: at once if so."""
+        """Call ``done`` once all records so far are synced and their callbacks have run.
+
+        If that is already the case, it is called at once.
+        """
         if self.failure is not None:
             done(self.failure)
         elif self._waiting:
@@ -152,41 +154,41 @@ class Journal:
         elif self._at_disk:
             self._at_disk[-1].done.append(done)
         elif self._telling is not None:
-            self._telling.append(done)  # behind those of the group who were not told yet
+            self._telling.append(done)  # runs after the group's remaining callbacks
         else:
             done(None)
 
     async def synced(self) -> None:
-        """Return when all that was put so far is synced. Raises: Unavailable: it never will be."""
+        """Wait until all records so far are synced. Raises: Unavailable: the journal has failed."""
         future = self._loop.create_future()
         self.when_synced(partial(_resolve, future))
         await future
 
-    # --- room ---
+    # --- space ---
 
     @property
     def room_bytes(self) -> int:
-        """What still fits into the current file."""
+        """The bytes that still fit in the current file."""
         return self._file_bytes - (self._end + self._open_bytes)
 
     @property
     def has_next(self) -> bool:
-        """Whether the current file and the one after it are there."""
+        """Whether both the current file and the next one exist."""
         return self.current in self.files and self.current + 1 in self.files
 
     @property
     def end(self) -> Closing:
-        """Where the journal ends once all is synced."""
+        """Where the journal will end once everything is synced."""
         return self.current, self._end + self._open_bytes, self._next_record
 
     async def prepare(self, *, ahead: bool) -> None:
-        """Have the current file made, and the next one if ``ahead``. Raises: OSError: no room."""
+        """Create the current file, and the next one if ``ahead``. Raises: OSError: no space."""
         for number in (self.current, self.current + 1)[: 2 if ahead else 1]:
             if number not in self.files:
                 self.files[number] = await self._disk.create(number, self._file_bytes)
                 self._start_writing()
 
-    # --- inner works ---
+    # --- internals ---
 
     @property
     def _open_bytes(self) -> int:
@@ -198,7 +200,7 @@ class Journal:
         return number
 
     def _group(self, payload_bytes: int, *, in_place: bool) -> Group:
-        """The group that a record goes into."""
+        """Return the group for the next record, starting a new group or file if necessary."""
         if self.failure is not None:
             raise self.failure
         group = self._open
@@ -254,7 +256,7 @@ class Journal:
             self._loop.call_soon(self._scheduled)
 
     def _scheduled(self) -> None:
-        """At the end of a turn of the loop: all that came in it goes together."""
+        """Start writing at the end of a loop iteration, so that its records share one group."""
         self._is_scheduled = False
         self._start_writing()
 
@@ -272,7 +274,7 @@ class Journal:
             future = file.write(group.parts, group.offset)
             group.parts = []
             if future.done() and len(self._at_disk) == 1 and not self._is_settling:
-                self._written(group, began_ms, future)  # a small write on a quick disk
+                self._written(group, began_ms, future)  # a small write to a fast disk
             else:
                 future.add_done_callback(partial(self._written, group, began_ms))
 
@@ -289,8 +291,10 @@ class Journal:
         self._at_disk.popleft()
         self.queued_bytes -= group.payload_bytes
         self.queued_records -= group.records
-        self._is_settling = True  # the next group is told behind this one, however quick it is
-        self._start_writing()  # before answers are sent: the disk works meanwhile
+        # Keep the next group's callbacks after this group's, however fast its write is.
+        self._is_settling = True
+        # Start the next write before sending responses, so that the disk works meanwhile.
+        self._start_writing()
         self._is_settling = False
         self._tell(group, None)
 
@@ -308,9 +312,9 @@ class Journal:
         self._on_failure(error)
 
     def _tell(self, group: Group, error: Exception | None) -> None:
-        """What became of a group. Who raises does not keep the others from being told."""
+        """Call a group's callbacks. One that raises does not stop the others."""
         self._telling = group.done
-        for done in group.done:  # more may come while they are told
+        for done in group.done:  # callbacks may append to this list
             try:
                 done(error)
             except Exception as bug:  # noqa: BLE001

@@ -1,10 +1,6 @@
-"""The keeper of a node: seals what it holds, finds out what may go.
+"""A node's background maintenance: sealing its segments and releasing obsolete copies.
 
-It reads manifests with a client of its own; ``Holder`` is all it needs of the node; the rules are in
-``core/keeping.py``. Two kinds of work, each with a bounded number of tasks however many logs there are:
-*looks* read one manifest each and set floors and ends; *jobs* write objects. A log is looked at when the node
-is told that its manifest has moved, and now and then in case that nobody told; more often while the node
-drains or is short of room.
+The rules are in ``core/keeping.py``.
 """
 
 from __future__ import annotations
@@ -45,13 +41,13 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.base import Nodes
 
 LOOKS = 8  # manifests read at the same time
-JOBS = 8  # segments sealed at the same time,
-LARGE_JOBS = 2  # so many of them large: each has several MiB under way
+JOBS = 8  # segments sealed at the same time
+LARGE_JOBS = 2  # how many of those may be large; each has several MiB in flight
 LARGE_BYTES = 4 << 20
 TICK_MS = 5_000.0
-SWEEP_MS = 600_000.0  # each log held is looked at so often, although nobody told
-HURRIED_SWEEP_MS = 60_000.0  # ... while the node drains or is short of room
-HURRIED_LOOK_MS = 20.0  # between two looks of such a sweep, on average
+SWEEP_MS = 600_000.0  # every log is checked this often, even without a notification
+HURRIED_SWEEP_MS = 60_000.0  # the same while the node is draining or low on space
+HURRIED_LOOK_MS = 20.0  # average interval between two checks of such a sweep
 RETRY_FIRST_MS = 1_000.0
 RETRY_LIMIT_MS = 300_000.0
 OUTAGE_FIRST_MS = 500.0
@@ -62,7 +58,7 @@ _log = logging.getLogger("woodpecker.logstore")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Job:
-    """Work on one log that writes objects."""
+    """A task for one log that writes objects."""
 
     run: Callable[[], Awaitable[object]]
     is_large: bool = False
@@ -70,19 +66,24 @@ class _Job:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Since:
-    """Since when something has been true of a segment, as far as this node knows."""
+    """The time at which this node first saw a condition hold for a segment."""
 
     segment_id: int
     since_ms: float
 
 
 class NodeKeeper:
-    """Implements ``logstore/base.Keeper``. ``start`` once, ``stop`` once. One event loop.
+    """Implements ``Maintenance``. Start and stop it once each, on one event loop.
+
+    It does two kinds of work, each with a bounded number of tasks however many logs there are. A
+    check (a "look") reads one manifest and sets floors and ends. A job writes objects. A log is
+    checked when the node is notified that its manifest changed, and periodically in case a
+    notification was missed. Checks are more frequent while the node is draining or low on space.
 
     Args:
-        env: a client of the node's own, with rights on the store.
+        env: the node's own client, which has permissions on the store.
         holder: the node.
-        nodes: the cluster, as the segments of ``env`` see it.
+        nodes: the cluster, as the segment stores of ``env`` see it.
     """
 
     def __init__(self, env: Environment, holder: Holder, nodes: Nodes) -> None:
@@ -94,16 +95,16 @@ class NodeKeeper:
         self._proofs = ProofDesk(env.catalog.store, env.runtime, process)
         self._due = Schedule()
         self._looking: dict[str, asyncio.Task[None]] = {}
-        self._again: set[str] = set()  # told while a look was under way: look once more behind it
-        self._jobs: dict[str, _Job] = {}  # waiting, by log
+        self._again: set[str] = set()  # logs notified during their check, to be checked again
+        self._jobs: dict[str, _Job] = {}  # queued jobs, by log
         self._working: dict[str, asyncio.Task[None]] = {}
-        self._large: set[str] = set()  # those of them that are large
-        self._writing = asyncio.Semaphore(LARGE_JOBS)  # uploads that somebody waits for
-        self._closed: dict[str, _Since] = {}  # the segment to be sealed next, by log
-        self._left: dict[str, _Since] = {}  # the OPEN segment, while a writer should move on
-        self._failures: dict[str, int] = {}  # looks and jobs that failed in a row, by log
-        self._unknown: set[str] = set()  # logs that no manifest tells anything of
-        self._outages = 0  # reads of the metadata store that failed in a row
+        self._large: set[str] = set()  # logs whose running job is large
+        self._writing = asyncio.Semaphore(LARGE_JOBS)  # limits uploads that a client waits for
+        self._closed: dict[str, _Since] = {}  # the next segment to seal, by log
+        self._left: dict[str, _Since] = {}  # the OPEN segment that should be rolled, by log
+        self._failures: dict[str, int] = {}  # consecutive failed checks and jobs, by log
+        self._unknown: set[str] = set()  # logs that have no manifest
+        self._outages = 0  # consecutive failed reads of the metadata store
         self._paused_until_ms = 0.0
         self._next_sweep_ms = 0.0
         self._is_first_sweep = True
@@ -113,26 +114,26 @@ class NodeKeeper:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to look after what the node holds."""
+        """Start the maintenance loop."""
         self._task = self._env.runtime.spawn(self._run(), "keeper")
 
     async def stop(self) -> None:
-        """End at once; what was begun is finished by another member, or after the next start."""
+        """Stop at once. Unfinished work is done by another replica or after the next start."""
         await cancel_and_wait(self._task, *self._looking.values(), *self._working.values())
         self._task = None
 
     # --- the port ---
 
     def tell(self, name: str) -> None:
-        """The manifest of log ``name`` has moved, or a copy of it appeared here. Returns at once."""
+        """Schedule an immediate check of log ``name``, without waiting for it."""
         self._due.put(name, self._now_ms())
         self._wake.set()
 
     async def upload(self, name: str, log_id: str, segment_id: int, end: End) -> None:
-        """Write the sealed object of a segment that ends at ``end``; see the port."""
+        """Write the sealed object of a segment that ends at ``end``, from this node's copy."""
         manifest = (await self._env.catalog.load(name)).manifest
         if manifest is None or manifest.is_tombstone or manifest.log_id != log_id:
-            # One that is just being deleted is taken over.
+            # A log that is still being deleted is accepted, because deletion takes it over.
             raise NotFound(f"log {name!r} was deleted")
         segment = next((s for s in manifest.segments if s.id == segment_id), None)
         if segment is None:
@@ -146,14 +147,16 @@ class NodeKeeper:
                 await self._check_wanted(manifest, closed)
 
     async def _check_wanted(self, manifest: Manifest, closed: Segment) -> None:
-        """A segment dropped meanwhile, by an opener who met no block of it, never comes back.
+        """Delete the sealed object again if its segment was dropped during the upload.
 
-        No sweep would find its object among those that pages name.
-        Raises: NotFound.
+        An opener that finds no block drops the segment permanently. No garbage collection would
+        find its object among those that pages name.
+
+        Raises: NotFound: the segment was dropped.
         """
         now = (await self._env.catalog.load(manifest.name)).manifest
         if now is None or now.log_id != manifest.log_id or now.deleting or now.is_tombstone:
-            return  # goes with its log
+            return  # the object is deleted with its log
         if any(kept.id == closed.id for kept in now.segments):
             return
         if any([kept.id == closed.id async for kept in self._env.segments(now)]):
@@ -165,27 +168,27 @@ class NodeKeeper:
     async def get_object(
         self, storage: str, key: str, start: int, length: int | None
     ) -> tuple[int | None, Buffer]:
-        """Size and bytes of an object; see the port and ``objects.py``."""
+        """Return the size and bytes of an object, as ``Maintenance.get_object`` describes."""
         return await self._objects.get(storage, key, start, length)
 
     async def prove(self) -> Proof:
-        """See the port."""
+        """Prove to a client which store this node uses."""
         return await self._proofs.give()
 
     # --- draining ---
 
     def on_state(self, state: NodeState) -> None:
-        """What is to be done with this node has changed (``NodeSession``)."""
+        """Apply a change of the node's requested state. Called by ``NodeSession``."""
         self._is_draining = state in (NodeState.DRAINING, NodeState.DRAINED)
         if not self._is_draining:
             self._holder.refuse_new(refuse=False)
         self._wake.set()
 
     def report(self) -> Load:
-        """What the node tells with each beat (``NodeSession``).
+        """Return the load that ``NodeSession`` reports with each heartbeat.
 
-        It is safe to end a draining node once it holds no block of a segment that is not sealed: then it
-        takes none any more, so that it stays so.
+        A draining node is safe to stop once it holds no block of an unsealed segment. From then on
+        it refuses new segments, so that it remains safe.
         """
         held = self._holder.unsealed()
         is_safe = self._is_draining and held.segments == 0
@@ -212,7 +215,7 @@ class NodeKeeper:
             await self._wait(now_ms)
 
     async def _wait(self, now_ms: float) -> None:
-        """Until told, a task has ended, a log is due, or a tick has passed."""
+        """Wait until a notification arrives, a task ends, a log is due or ``TICK_MS`` passes."""
         due_ms = self._due.next_ms() if len(self._looking) < LOOKS else None
         until_ms = now_ms + TICK_MS
         if due_ms is not None:
@@ -225,14 +228,14 @@ class NodeKeeper:
             return
 
     def _notice_hurry(self, now_ms: float) -> None:
-        """Draining, or short of room: what is held should go soon."""
+        """Sweep at once when the node starts draining or runs low on space."""
         is_hurried = self._is_draining or self._holder.pressure > 0
         if is_hurried and not self._is_hurried:
             self._next_sweep_ms = now_ms
         self._is_hurried = is_hurried
 
     def _sweep(self, now_ms: float) -> None:
-        """Every log held is due before the next sweep: in a hurry or after a start soon, else spread."""
+        """Schedule a check of every log: soon after a start or in a hurry, otherwise spread out."""
         pause_ms = HURRIED_SWEEP_MS if self._is_hurried else SWEEP_MS
         names = {name for _, name in self._holder.held_logs()}
         spread_ms = pause_ms
@@ -270,7 +273,7 @@ class NodeKeeper:
             task = self._env.runtime.spawn(self._guarded_job(name, job), f"keeper job {name}")
             self._working[name] = task
 
-    # --- looking ---
+    # --- checks ---
 
     async def _guarded_look(self, name: str) -> None:
         try:
@@ -290,7 +293,10 @@ class NodeKeeper:
             self._wake.set()
 
     async def _read(self, name: str) -> Manifest | None:
-        """The manifest, read linearizably; None: there is none, or the store is away: later."""
+        """Read the manifest linearizably. Return None if there is none or the store is down.
+
+        After an outage, the log is checked again later.
+        """
         try:
             seen = await self._env.catalog.load(name)
         except Unavailable as error:
@@ -303,7 +309,7 @@ class NodeKeeper:
         return seen.manifest
 
     def _pause(self, error: Unavailable) -> None:
-        """No looks for a while; several that fail together are one failure."""
+        """Pause all checks with backoff. Reads that fail together count as one failure."""
         if self._now_ms() < self._paused_until_ms:
             return
         self._outages += 1
@@ -316,7 +322,10 @@ class NodeKeeper:
             _log.warning("sealing waits for the metadata store: %s", error)
 
     def _say_unknown(self, name: str) -> None:
-        """Copies of a log without a record: deleted a month ago and more, or old metadata put in place."""
+        """Log once that this node holds copies of a log that has no manifest.
+
+        Either the log was deleted more than 30 days ago, or old metadata was restored.
+        """
         if name not in self._unknown:
             self._unknown.add(name)
             _log.error(
@@ -343,14 +352,17 @@ class NodeKeeper:
             self._failures.pop(name, None)
 
     async def _let_go(self, manifest: Manifest, log_id: str) -> None:
-        """Forget copies that nobody can need any more."""
+        """Raise the log's floor to release the copies that nobody needs any more (L22)."""
         held = self._holder.held_segments(log_id)
         floor = floor_of(manifest, log_id)
         if held and held[0].segment_id < floor:
             await self._holder.set_floor(log_id, floor)
 
     def _seal_if_due(self, manifest: Manifest) -> bool:
-        """Seal the oldest CLOSED segment when it is this member's turn; True: there is one of ours."""
+        """Queue the oldest CLOSED segment for sealing once it is this replica's turn.
+
+        Returns whether there is such a segment with this node in its ensemble.
+        """
         name, segment = manifest.name, first_closed(manifest)
         place = None if segment is None else place_of(self._holder.identity, segment)
         if segment is None or place is None:
@@ -358,7 +370,9 @@ class NodeKeeper:
             return False
         now_ms = self._now_ms()
         due_ms = self._since(self._closed, name, segment) + seal_delay_ms(place, segment)
-        if place and self._jobs:  # who has work waiting does not help others out: they have too
+        # A node with queued jobs does not stand in for other replicas, which are probably just as
+        # busy.
+        if place and self._jobs:
             due_ms = max(due_ms, now_ms + SEAL_STEP_MS)
         if now_ms < due_ms:
             self._due.put(name, due_ms)
@@ -370,7 +384,7 @@ class NodeKeeper:
         return True
 
     def _close_if_absent(self, manifest: Manifest) -> None:
-        """Close the OPEN segment of a writer that is gone, where a living one would have moved on."""
+        """Close an OPEN segment that a live writer would have rolled by now."""
         name, segment = manifest.name, manifest.open_segment
         if segment is None or not self._should_move(manifest, segment):
             self._left.pop(name, None)
@@ -383,14 +397,15 @@ class NodeKeeper:
                     self._jobs.setdefault(name, _Job(run=lambda: self._close(manifest, segment)))
 
     def _should_move(self, manifest: Manifest, segment: Segment) -> bool:
-        """Whether its writer, if it lived, would close the segment and go on elsewhere.
+        """Whether a live writer would close the segment and continue on other nodes.
 
-        That this node drains or is full is not enough: with nowhere to go a living writer stays.
+        It is not enough that this node is draining or full, because a writer with no alternative
+        stays.
         """
         return segment.ensemble is not None and self._nodes.wanted(segment.ensemble, manifest)
 
     def _since(self, remembered: dict[str, _Since], name: str, segment: Segment) -> float:
-        """When this was first found true of the segment: now, if it was not known."""
+        """Return when the condition was first seen for this segment, recording now if it is new."""
         known = remembered.get(name)
         if known is None or known.segment_id != segment.id:
             known = remembered[name] = _Since(segment_id=segment.id, since_ms=self._now_ms())
@@ -402,9 +417,9 @@ class NodeKeeper:
         try:
             await job.run()
             self._failures.pop(name, None)
-            self.tell(name)  # floors can rise now
+            self.tell(name)  # the floor may rise now
         except NotFound:
-            self.tell(name)  # deleted meanwhile
+            self.tell(name)  # the log was deleted meanwhile
         except WoodpeckerError as error:
             self._failed(name, error)
         except Exception:  # noqa: BLE001  a bug must not end the work for all other logs
@@ -416,12 +431,12 @@ class NodeKeeper:
             self._wake.set()
 
     async def _seal(self, name: str, log_id: str) -> None:
-        """Seal what is CLOSED, drop what is trimmed: both let nodes forget."""
+        """Drop trimmed segments and seal CLOSED ones. Both allow nodes to release their copies."""
         await drop_trimmed(self._env, name, log_id=log_id)
         await seal_log(self._env, name, log_id=log_id)
 
     async def _close(self, manifest: Manifest, segment: Segment) -> None:
-        """Take the log over from a writer that is gone, unless somebody has moved it since."""
+        """Take the log over from a dead writer, unless its open segment has changed meanwhile."""
         env, name, token = self._env, manifest.name, self._env.runtime.token()
 
         def command(now: Manifest | None) -> Command:
@@ -442,7 +457,7 @@ class NodeKeeper:
             await close_open_segment(env, name, taken, owner)
 
     def _failed(self, name: str, error: WoodpeckerError) -> None:
-        """Try again later, ever later."""
+        """Record a failure and schedule a retry with exponential backoff."""
         failures = self._failures[name] = self._failures.get(name, 0) + 1
         chance = self._env.runtime.random()
         pause_ms = delay_ms(failures, chance, first_ms=RETRY_FIRST_MS, limit_ms=RETRY_LIMIT_MS)

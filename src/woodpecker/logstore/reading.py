@@ -1,9 +1,4 @@
-"""The reading side of a node: blocks from memory at once, from the disk by a task, later ones when they come.
-
-Who waits for blocks is woken by what happens to the copy; nothing polls. Whoever waits hears at once of the
-next block that may be shown, and of news that may concern a reader: a fence, an end, a floor, a copy that
-appears. What may be shown is for ``core/replica.py`` to say.
-"""
+"""The read path of a node. ``core/replica.py`` decides which blocks readers may see."""
 
 from __future__ import annotations
 
@@ -40,7 +35,14 @@ Key = tuple[str, int]
 
 
 class Reading:
-    """See the module. ``files``: journal files by number, kept up to date by the journal."""
+    """Serves reads at once from memory, in a task from disk, or later when the blocks arrive.
+
+    Nothing polls. A waiting reader is woken as soon as the next block becomes visible, or when a
+    fence, an end, a floor or a new copy affects its segment.
+
+    Args:
+        files: the journal files by number, which the journal keeps up to date.
+    """
 
     def __init__(
         self,
@@ -307,7 +309,7 @@ class Reading:
 
 
 class _Wait:
-    """A reader that waits."""
+    """A read request that is waiting for blocks."""
 
     __slots__ = ("request", "responder", "timer")
 
@@ -322,7 +324,7 @@ class _Wait:
 
 
 class _Moved(Exception):
-    """A block is not where it was."""
+    """Raised when a block was moved or dropped while it was being read."""
 
 
 async def _answered(work: Coroutine[Any, Any, None], responder: Responder) -> None:

@@ -1,6 +1,7 @@
-"""A node's start: its journal read back, synced, judged; the identity it goes on with, made durable.
+"""Recovery at the start of a node: replays the journal and decides the node's identity.
 
-Nothing is answered before this has ended. What was read is synced first: it may be in the disk's cache only.
+The node answers no request until this has finished. Everything read is synced first, because it may
+exist only in the disk's cache.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ WINDOW_BYTES = 4 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replayed:
-    """What a node starts with. ``damage``: what was lost of single copies, in words."""
+    """The state that a node starts with. ``damage`` describes what individual copies have lost."""
 
     start: Start
     copies: Copies
@@ -54,10 +55,12 @@ async def disk_boot(disk: Disk) -> int:
 async def replay(
     disk: Disk, runtime: Runtime, node: str, *, boot_seen: int, progress: Progress
 ) -> Replayed:
-    """See the module. The new identity is durable when this returns.
+    """Read and sync the journal, rebuild the copies, and durably store the node's new identity.
 
-    Raises: InvalidRequest: the disk is another node's, or a newer version wrote it. Corrupt: the identity
-    cannot be read, or is gone and the journal is not. OSError.
+    Raises:
+        InvalidRequest: the disk belongs to another node, or a newer version wrote it.
+        Corrupt: the identity is unreadable, or is missing although a journal exists.
+        OSError: the disk failed.
     """
     state = await _load(disk)
     numbers = list(await disk.files())
@@ -206,7 +209,7 @@ class _Reading:
 
 
 class _Window:
-    """Sequential reading of one file; the next bytes are read while these are looked at."""
+    """Reads one file sequentially, prefetching the next bytes while the current ones are parsed."""
 
     def __init__(self, file: JournalFile, runtime: Runtime) -> None:
         self.file = file

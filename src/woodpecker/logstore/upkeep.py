@@ -1,15 +1,4 @@
-"""What keeps a journal going and small: files made ahead, checkpoints, files deleted, blocks moved forward.
-
-- The next file is there before the current one is full, unless there is no room: then blocks are refused,
-  and what is left of the current file is kept for fences, floors and repairs.
-- Each new file is followed by a *checkpoint*: everything that stands, but for the blocks, is said again. It is
-  written in pieces, between other records, and may take several files. Once it is complete, earlier files matter only for the blocks
-  that still live in them.
-- A file in which nothing lives is deleted, once what made it so is on the disk.
-- Where little of an old file still lives, those blocks are written again, and the file can go.
-
-One task does all of it, one step after another.
-"""
+"""Housekeeping for a node's journal: creating, checkpointing, compacting and deleting files."""
 
 from __future__ import annotations
 
@@ -44,11 +33,19 @@ _log = logging.getLogger("woodpecker.logstore")
 
 
 class Upkeep:
-    """See the module. Start ``run`` as a task.
+    """Keeps the journal writable and small, one step at a time. Start ``run`` as a task.
+
+    - It creates the next file before the current one is full. If there is no space for it, blocks
+      are refused, and the rest of the current file is kept for fences, floors and repairs.
+    - After each new file it writes a checkpoint, which repeats all state except the blocks. The
+      checkpoint is written in chunks between other records and may span several files. Once it is
+      complete, earlier files matter only for their live blocks.
+    - It deletes a file without live blocks, once the records that made it obsolete are synced.
+    - It rewrites the few live blocks of a mostly dead old file, so that the file can be deleted.
 
     Attributes:
-        pressure: as in ``Appended``.
-        room_bytes, used_bytes: of the disk, for this journal; as last measured.
+        pressure: the disk pressure, as reported in ``Appended``.
+        room_bytes, used_bytes: the journal's capacity and usage, as last measured.
     """
 
     def __init__(
@@ -81,7 +78,7 @@ class Upkeep:
         self._wake.set()
 
     async def begin(self) -> None:
-        """Make the first files of this start and write its checkpoint. Raises: OSError, Unavailable."""
+        """Create this run's first files and write a checkpoint. Raises: OSError, Unavailable."""
         await self._journal.prepare(ahead=False)
         await self._write_checkpoint()
         # Every start makes a file: many short lives must not fill the disk.
@@ -289,7 +286,7 @@ class Upkeep:
         )  # fmt: skip
 
     async def _synced(self) -> None:
-        """Wait until all that was put is synced; make the file that it is for, if that is missing."""
+        """Wait until all records are synced, first creating their file if it is missing."""
         while self._journal.current not in self._journal.files:
             if not await self._make_files():
                 await self._runtime.sleep_ms(TICK_S * 1000)

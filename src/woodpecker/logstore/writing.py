@@ -1,8 +1,4 @@
-"""The writing side of a node: blocks, fences, repairs.
-
-It holds no rule: ``core/replica.py`` says what becomes of a copy and what is answered, and the journal says
-when. The order here is always the same: judge, put into the journal, change the copy, answer when synced.
-"""
+"""The write path of a node: appends, fences and repairs."""
 
 from __future__ import annotations
 
@@ -57,13 +53,18 @@ MAX_NUMBER = 1 << 62
 
 
 class Writing:
-    """See the module.
+    """Handles the requests that change a node's segment copies.
+
+    It holds no rules: ``core/replica.py`` decides how a copy changes and what the response is. Each
+    request is validated, put in the journal and applied to the copy, and is answered once the
+    journal is synced (L17, L20).
 
     Args:
-        appeared: told of each log of which a copy appeared here, or was fenced.
+        appeared: called with a log when a copy of it is created or fenced here.
+
     Attributes:
-        refuses_new: take no segments of which no block is here.
-        appended, repaired, fenced, refused: how often.
+        refuses_new: refuse segments that have no block here yet.
+        appended, repaired, fenced, refused: request counters.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class Writing:
     # --- writers ---
 
     def append(self, request: Append, payload: memoryview, responder: Responder) -> None:
-        """A block of the segment's writer."""
+        """Store a block from the segment's writer."""
         target = request.target
         header = self._checked(payload, target)
         log = self._copies.logs.get(target.log_id)
@@ -110,7 +111,7 @@ class Writing:
         )
         if decision.verdict is Verdict.STORE:
             if copy is not None:
-                # Also where there is no room: it lives.
+                # Record that the writer is alive, even if there is no space for its block.
                 copy.heard_ms = self._runtime.monotonic_ms()
             self._admit(copy, len(payload), self._upkeep.admits(len(payload)))
             copy = copy or self._new_copy(target, request.name, decision)
@@ -143,7 +144,7 @@ class Writing:
         self._reading.progressed(copy)
 
     def advance(self, request: Advance, _payload: memoryview, responder: Responder) -> None:
-        """The LAC has moved."""
+        """Record the writer's new LAC."""
         target = request.target
         copy = self._copies.get(target.log_id, target.segment_id)
         if copy is not None and (target.epoch, target.incarnation) == (
@@ -158,10 +159,10 @@ class Writing:
         copy.replica = on_lac(copy.replica, lac)
         self._reading.progressed(copy)
 
-    # --- takers-over ---
+    # --- recovery ---
 
     def fence(self, request: Fence, _payload: memoryview, responder: Responder) -> None:
-        """End the segment here."""
+        """Fence the segment on this node, and respond with a vote once that is synced (L20)."""
         target = request.target
         if len(request.token) > MAX_TOKEN_CHARS or not 0 <= request.epoch < MAX_NUMBER:
             raise InvalidRequest("a fence with an impossible epoch or token")
@@ -201,7 +202,8 @@ class Writing:
             responder.reply(by_error(error))
         elif copy.is_dropped:
             self._answer_verdict(responder, copy, Verdict.GONE)
-        elif not is_voting(copy.replica):  # repaired blocks are queued behind the fence
+        elif not is_voting(copy.replica):
+            # Repaired blocks are queued after the fence, so wait for them too.
             self._journal.when_synced(partial(self._vote, copy, responder))
         else:
             said = vote(self._identity, copy.replica)
@@ -215,7 +217,7 @@ class Writing:
             )
 
     def repair(self, request: Repair, payload: memoryview, responder: Responder) -> None:
-        """A block of a recoverer."""
+        """Store a block that recovery copies to this node."""
         target = request.target
         header = self._checked(payload, target)
         copy = self._copies.get(target.log_id, target.segment_id)
@@ -253,7 +255,7 @@ class Writing:
         self._reading.progressed(copy)
 
     def set_end(self, copy: Copy, end: int) -> None:
-        """A manifest shows the segment closed at block ``end``. Raises: Unavailable."""
+        """Record that the manifest closed the segment at block ``end``. Raises: Unavailable."""
         self._put(Kind.END, copy, b"", None, end)
         copy.replica = on_end(copy.replica, end)
         self._reading.news(copy.log.log_id, copy.segment_id)
@@ -261,7 +263,10 @@ class Writing:
     # --- blocks and copies ---
 
     def _checked(self, payload: memoryview, target: Target) -> BlockHeader:
-        """The header of a block that is whole, and one of the segment it was sent for. Raises: Corrupt."""
+        """Verify that a block is intact and belongs to ``target``, and return its header.
+
+        Raises: Corrupt.
+        """
         header = parse_header(payload, where="block")
         if len(payload) != header.size_bytes or not verify_digest(payload):
             raise Corrupt(
@@ -282,7 +287,7 @@ class Writing:
         return header
 
     def _admit(self, copy: Copy | None, size_bytes: int, has_room: bool) -> None:  # noqa: FBT001
-        """Whether a block can be taken now. Raises: Overloaded, Unavailable, InvalidRequest."""
+        """Check that a block is acceptable now. Raises: Overloaded, Unavailable, InvalidRequest."""
         node, settings = self._identity.node, self._settings
         if size_bytes > settings.max_block_bytes:
             raise InvalidRequest(
@@ -298,7 +303,7 @@ class Writing:
             raise Overloaded(f"node {node}: {queued} bytes wait for its disk already")
 
     def _new_copy(self, target: Target, name: str, decision: Decision) -> Copy:
-        """A copy of a segment that was not here. Raises: InvalidRequest, Unavailable."""
+        """Create the copy of a segment that is new here. Raises: InvalidRequest, Unavailable."""
         _check_target(target)
         check_name(name)
         log = self._copies.logs.get(target.log_id)
@@ -373,7 +378,7 @@ def _block_in(header: BlockHeader) -> BlockIn:
 
 
 def _check_target(target: Target) -> None:
-    """Raises: InvalidRequest: no segment can be called this."""
+    """Raise InvalidRequest if the target's log id, segment id or epoch is malformed."""
     try:
         is_id = bytes.fromhex(target.log_id).hex() == target.log_id and len(target.log_id) == 32
     except ValueError:

@@ -1,7 +1,6 @@
-"""The LogStore nodes of a store, as one client sees them: where they are, and which to choose.
+"""A client's view of the LogStore nodes that are registered in a store.
 
-The view is refreshed when somebody asks and it is too old: nobody who waits or writes along costs a request.
-Liveness is judged by ``core/membership.py``, the choice is ``core/placement.py``.
+``core/membership.py`` decides which nodes are alive, and ``core/placement.py`` which to choose.
 """
 
 from __future__ import annotations
@@ -31,7 +30,11 @@ _log = logging.getLogger("woodpecker.logstore")
 
 
 class NodeDirectory:
-    """See the module; the port is ``segments/quorum/base.Nodes``. One event loop."""
+    """Looks up the addresses of nodes and chooses ensembles. Use it on one event loop.
+
+    It implements ``Nodes`` of ``segments/quorum/base.py``. The node records are cached, and are
+    read again only when a lookup finds them too old.
+    """
 
     def __init__(self, store: MetadataStore, runtime: Runtime) -> None:
         self._records = NodeRecords(store, runtime)
@@ -91,7 +94,7 @@ class NodeDirectory:
         return "" if record is None else record.zone
 
     def wanted(self, ensemble: Ensemble, manifest: Manifest) -> bool:
-        """Whether a better ensemble could be chosen now; see the port. Cheap: asked by every writer."""
+        """Whether a better ensemble is available now. It is cheap, since every writer asks."""
         self._refresh_soon(WANTED_AGE_MS)
         now_ms = self._runtime.monotonic_ms()
         if now_ms - self._judged_ms > CHOOSE_AGE_MS:
@@ -101,7 +104,8 @@ class NodeDirectory:
         key = rule, ensemble.members
         if key not in self._judged:
             members = [(member.node, member.incarnation) for member in ensemble.members]
-            # a blip is no reason to leave a node, and nobody leaves for a node that ``choose`` avoids
+            # Do not leave a node because of a brief failure, nor move to a node that ``choose``
+            # avoids.
             self._judged[key] = all(
                 is_better_known(self._candidates(failing_ms=failing_ms), rule, members)
                 for failing_ms in (FAILING_MS, 0.0)
@@ -129,7 +133,7 @@ class NodeDirectory:
     # --- the view ---
 
     def _is_found(self, member: Member) -> bool:
-        """Whether the view shows the member where it can be asked, and asking it did not just fail."""
+        """Whether the cached view shows the replica as up, with no recent failed request."""
         record = self._nodes.get(member.node)
         return (
             record is not None
@@ -204,7 +208,7 @@ class NodeDirectory:
     def _candidates(
         self, *, avoid: AbstractSet[str] = frozenset(), failing_ms: float = 0.0
     ) -> list[Candidate]:
-        """All nodes but the forgotten; one counts as failing once it has failed for ``failing_ms``."""
+        """List all nodes that are not forgotten. One is failing after ``failing_ms`` of errors."""
         now_ms = self._runtime.monotonic_ms()
         return [
             self._candidate(record, now_ms, avoid=node in avoid, failing_ms=failing_ms)

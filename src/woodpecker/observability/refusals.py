@@ -1,7 +1,4 @@
-"""Tells an operator who was not let in: one line for each address and reason, at most one a minute.
-
-What strangers send is part of the reason. So no address gets more than a few lines a minute, whatever it invents.
-"""
+"""Rate-limited logging of refused clients."""
 
 from __future__ import annotations
 
@@ -20,7 +17,10 @@ _log = logging.getLogger("woodpecker.access")
 
 
 class Seldom:
-    """What repeats is told once in ``AGAIN_MS``, and then how often it was. Bounded. One event loop."""
+    """Limits a repeated event to one report per ``AGAIN_MS``, and counts the repeats.
+
+    Its memory is bounded. Use it on one event loop.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -51,7 +51,11 @@ def _put(found: dict[K, tuple[float, int]], key: K, value: tuple[float, int]) ->
 
 
 class Refusals:
-    """See the module. One event loop."""
+    """Logs refused clients, at most once a minute for each address and reason.
+
+    The reason can contain text that the client sent, so each address is also limited to
+    ``MOST_OF_ONE`` lines a minute. Use it on one event loop.
+    """
 
     def __init__(self, runtime: Runtime, what: str) -> None:
         self._seldom = Seldom(runtime)

@@ -1,4 +1,4 @@
-"""Requests under way on one link: their numbers, who waits, and one timer for all their time-outs."""
+"""Tracking of the requests that are in flight on one link."""
 
 from __future__ import annotations
 
@@ -24,11 +24,13 @@ class _Call(Struct, frozen=True):
 
 
 class Calls:
-    """See the module. One event loop.
+    """Numbers requests, matches responses to their callers and times them out with one timer.
+
+    Use it on one event loop.
 
     Attributes:
-        peer: whom the requests go to, for people.
-        next_number: of the request that is begun next.
+        peer: the name of the other side, for error messages.
+        next_number: the number that the next request will get.
     """
 
     def __init__(self, peer: str) -> None:
@@ -44,7 +46,7 @@ class Calls:
         return len(self._waiting)
 
     def begin(self, request: Request, timeout_ms: int, told: Told) -> int:
-        """A number for the request; ``told`` hears of the answer, or Unavailable after ``timeout_ms``."""
+        """Number a request. ``told`` gets the response, or Unavailable after ``timeout_ms``."""
         number = self.next_number
         self.next_number = number + 1
         ending = self._ending(timeout_ms)

@@ -1,7 +1,7 @@
-"""How LogStore nodes are reached: the shared secret, TLS files, this machine's zone, ``wp://`` URLs.
+"""The settings for connecting to nodes: secret, user key, TLS files, zone and ``wp://`` URLs.
 
-Secrets come from a file, which ``WOODPECKER_SECRET_FILE`` may name, or from ``WOODPECKER_SECRET``; never
-from a URL.
+Unless it is passed as an argument, the secret comes from the file that ``WOODPECKER_SECRET_FILE``
+names or from ``WOODPECKER_SECRET``. It never comes from a URL.
 """
 
 from __future__ import annotations
@@ -26,13 +26,15 @@ LONGEST_SECRET_BYTES = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Checked, but for the contents of the TLS files. ``secret`` empty: the nodes ask for none.
+    """Validated credentials and TLS settings. The contents of the TLS files are not checked.
 
     Attributes:
-        secret_file: where ``secret`` was read, to be read again when it changes.
-        key: ``USER:KEY`` of a user of the streaming service; "": none.
-        key_file: where ``key`` was read.
-        asks_certificates: of a server with ``tls_ca``: it takes only clients with a certificate of that.
+        secret: the cluster's shared secret; empty if the nodes require none.
+        secret_file: the file that ``secret`` came from, to be read again when it changes.
+        key: the ``USER:KEY`` of a user of the streaming service, or "" for none.
+        key_file: the file that ``key`` came from.
+        asks_certificates: whether a server with ``tls_ca`` accepts only clients that present a
+            certificate from that CA.
     """
 
     secret: bytes = field(default=b"", repr=False)
@@ -63,9 +65,11 @@ def make_access(
     key: str | None = None,
     key_file: PathLike | None = None,
 ) -> Access:
-    """Put together what was given and what the environment says.
+    """Build an ``Access`` from the arguments, falling back to the environment.
 
-    Raises: InvalidRequest: a file is missing, a secret empty, two secrets given, half a key pair.
+    Raises:
+        InvalidRequest: a file is missing, a secret is empty, a secret or key is given in two ways,
+            or only one of ``tls_cert`` and ``tls_key`` is given.
     """
     if secret is not None and secret_file is not None:
         raise InvalidRequest("give secret= or secret_file=, not both")
@@ -96,7 +100,10 @@ def make_access(
 def _from_environment(
     environ: Mapping[str, str], name: str, file_name: str
 ) -> tuple[str | None, str | None]:
-    """The text, or the file that has it. Raises: InvalidRequest: one is empty."""
+    """Return (value, None) or (None, file) from a pair of variables. The file takes precedence.
+
+    Raises: InvalidRequest: one of the variables is set but empty.
+    """
     for one in (file_name, name):
         if one in environ and not setting_of(environ[one]):
             raise InvalidRequest(
@@ -106,7 +113,7 @@ def _from_environment(
     if file_name in environ:
         return None, setting_of(environ[file_name])
     text = environ.get(name, "")
-    # Quotes may belong to a secret, never to USER:KEY.
+    # Quotes may be part of a secret, but never of USER:KEY.
     return (setting_of(text) if name == KEY else text.strip()) or None, None
 
 
@@ -117,12 +124,12 @@ def _secret(given: str | bytes | None) -> bytes:
 
 
 def read_secret(path: Path) -> bytes:
-    """The secret in a file. Raises: InvalidRequest: it is empty, or too long. OSError."""
+    """Read the secret from a file. Raises: InvalidRequest: it is empty or too long. OSError."""
     return _usable(decode_secret(path.read_bytes()), f"secret_file={path}")
 
 
 def read_key(path: Path) -> str:
-    """``USER:KEY`` in a file. Raises: InvalidRequest: it is empty. OSError."""
+    """Read ``USER:KEY`` from a file. Raises: InvalidRequest: it is empty or too long. OSError."""
     return _usable(decode_secret(path.read_bytes()), f"key_file={path}").decode(errors="replace")
 
 
@@ -144,7 +151,7 @@ def _file(name: str, given: PathLike) -> Path:
 
 
 def parse_address(text: str, what: str) -> tuple[str, int]:
-    """``host:port`` or ``[host]:port``. Raises: InvalidRequest."""
+    """Parse ``host:port`` or ``[host]:port``. Raises: InvalidRequest."""
     host, colon, port = text.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     is_port = port.isascii() and port.isdigit() and int(port) <= 65_535
@@ -154,11 +161,11 @@ def parse_address(text: str, what: str) -> tuple[str, int]:
 
 
 def nodes_of(url: str) -> list[str]:
-    """``host:port`` of each node that a ``wp://host:port,host:port`` URL names.
+    """Return the ``host:port`` of each node in a ``wp://host:port,host:port`` URL.
 
     Raises: InvalidRequest.
     """
-    # not urlsplit: some versions of it refuse IPv6 addresses in a list
+    # Some versions of ``urlsplit`` reject a list of IPv6 addresses, so split by hand.
     place, _, options = url.removeprefix(SCHEME).partition("?")
     netloc, _, path = place.partition("/")
     if "@" in place:

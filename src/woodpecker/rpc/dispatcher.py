@@ -1,4 +1,4 @@
-"""The served side of one connection: requests go to the handler, its replies back, errors as ``RefusedReply``."""
+"""The server side of one connection, between the transport and the request handler."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from woodpecker.codec.messages import (
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.rpc.base import Handler
 
-REQUEST_COST_BYTES = 256  # what a request without payload weighs in flow control
+REQUEST_COST_BYTES = 256  # the flow control cost of a request, excluding its payload
 _REQUESTS = frozenset(get_args(Request)) - {Hello}
 
 Send = Callable[[bytes, Sequence[Buffer]], None]
 
 
 class Load:
-    """What several connections together have unanswered."""
+    """The total bytes of unanswered requests across several connections."""
 
     __slots__ = ("bytes",)
 
@@ -38,14 +38,17 @@ class Load:
 
 
 class Dispatcher:
-    """Requests of one connection that the handler has and has not answered.
+    """Passes one connection's requests to the handler and sends the responses back.
+
+    An exception in the handler becomes a ``RefusedReply``.
 
     Args:
-        send: takes the frame of a reply and the parts of its payload.
-        relieved: told that ``unanswered_bytes`` has become less.
-        load: to which this connection adds its part.
+        send: sends the frame of a response and the parts of its payload.
+        relieved: called when ``unanswered_bytes`` decreases.
+        load: the shared total to which this connection contributes.
+
     Attributes:
-        unanswered_bytes: weight of what was taken and not answered, for flow control.
+        unanswered_bytes: the cost of the requests not yet answered, for flow control.
     """
 
     def __init__(
@@ -59,14 +62,14 @@ class Dispatcher:
         self.unanswered_bytes = 0
 
     def allocate(self, message: AnyMessage, size_bytes: int) -> memoryview:
-        """The place for a payload. Raises: Corrupt: this message carries none."""
+        """Return a buffer for a payload. Raises: Corrupt: this message must not have one."""
         if not isinstance(message, Append | Repair):
             raise Corrupt(f"a {type(message).__name__} with a payload", where="wire")
         place = self._handler.allocate(size_bytes)
         return memoryview(bytearray(size_bytes)) if place is None else place
 
     def take(self, frame: Frame) -> None:
-        """Hand one request to the handler. Raises: Corrupt: a client does not send this."""
+        """Pass one request to the handler. Raises: Corrupt: the message is not a valid request."""
         message, number, payload = frame.message, frame.request_id, frame.payload
         if type(message) not in _REQUESTS:
             raise Corrupt(f"a {type(message).__name__} from a client", where="wire")
@@ -83,7 +86,7 @@ class Dispatcher:
             self._failed(message, error, answer)
 
     def send(self, message: Reply, number: int, parts: Sequence[Buffer] = ()) -> None:
-        """Send a reply to request ``number``; to 0 nobody listens."""
+        """Send the response to request ``number``. Number 0 means that none is expected."""
         if self._is_closed or not number:
             return
         try:
@@ -93,14 +96,14 @@ class Dispatcher:
         self._send(head, parts)
 
     def answered(self, weight_bytes: int) -> None:
-        """A request that weighed so much is answered."""
+        """Release the flow control cost of an answered request."""
         if not self._is_closed:
             self.unanswered_bytes -= weight_bytes
             self._load.bytes -= weight_bytes
             self._relieved()
 
     def close(self) -> None:
-        """The connection is gone: replies are dropped, and weigh nothing."""
+        """Release the closed connection's share of the load, and drop any later responses."""
         self._load.bytes -= self.unanswered_bytes
         self.unanswered_bytes = 0
         self._is_closed = True
@@ -115,7 +118,7 @@ class Dispatcher:
 
 
 class DispatchResponder:
-    """``Responder`` of one request."""
+    """Sends the response to one request through its ``Dispatcher``."""
 
     __slots__ = ("_dispatcher", "_number", "_weight", "is_done")
 
@@ -126,7 +129,7 @@ class DispatchResponder:
         self.is_done = False
 
     def reply(self, message: Reply, payload: Buffer | list[Buffer] = b"") -> None:
-        """See ``Responder``."""
+        """Send the response. This may be called only once."""
         assert not self.is_done, "a request is answered once"
         self.is_done = True
         if isinstance(payload, list):

@@ -1,8 +1,4 @@
-"""Connections whose hello is under way: few at a time, so that strangers cannot take up a node's memory.
-
-When all places are taken, the address that has most of them gives up its oldest, unless that one is young:
-who is silent on hundreds of connections holds nobody else up.
-"""
+"""A limit on concurrent handshakes, so that unauthenticated peers cannot use up a node's memory."""
 
 from __future__ import annotations
 
@@ -19,7 +15,12 @@ class _Guest(NamedTuple):
 
 
 class HandshakeLimiter:
-    """See the module. One event loop."""
+    """Limits how many connections may be in their handshake. Use it on one event loop.
+
+    When all slots are taken, the address with the most handshakes loses its oldest one, once that
+    is ``patience_ms`` old. A peer that stays silent on hundreds of connections therefore cannot
+    lock others out.
+    """
 
     def __init__(self, runtime: Runtime, most: int, patience_ms: int) -> None:
         self._runtime = runtime
@@ -29,7 +30,7 @@ class HandshakeLimiter:
         self._left = asyncio.Event()
 
     async def room(self) -> None:
-        """Wait until one more may come."""
+        """Wait until another handshake may start, evicting a stalled one if necessary."""
         while len(self._guests) >= self._most:
             task = self._next_to_go()
             age_ms = self._runtime.monotonic_ms() - self._guests[task].since_ms
@@ -45,16 +46,16 @@ class HandshakeLimiter:
                 pass
 
     def enter(self, hello: asyncio.Task[Any], host: str) -> None:
-        """``hello`` is cancelled when its place is needed."""
+        """Register the handshake task ``hello``, which may be cancelled when its slot is needed."""
         self._guests[hello] = _Guest(host, self._runtime.monotonic_ms())
 
     def leave(self, hello: asyncio.Task[Any]) -> None:
-        """It has ended."""
+        """Free the slot of a handshake that has ended."""
         self._guests.pop(hello, None)
         self._left.set()
 
     def _next_to_go(self) -> asyncio.Task[Any]:
-        """The oldest one of the address with the most."""
+        """Return the oldest handshake of the address that has the most."""
         count = Counter(guest.host for guest in self._guests.values())
         busiest = max(count.values())
         return next(task for task, guest in self._guests.items() if count[guest.host] == busiest)

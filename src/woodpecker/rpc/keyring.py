@@ -1,8 +1,4 @@
-"""The secrets of a cluster and the key of a user as they are now: read again when their files change.
-
-Beside the file with the secret there may be another one, with ``.old`` behind its name: while it is there, its secret
-counts as well. So a secret can change without a stop, machine by machine.
-"""
+"""The current cluster secrets and user key, which are reloaded when their files change."""
 
 from __future__ import annotations
 
@@ -23,7 +19,11 @@ _log = logging.getLogger("woodpecker.access")
 
 
 class Keyring:
-    """See the module. One event loop."""
+    """Holds the secrets and the user key that are valid now. Use it on one event loop.
+
+    If a file with the suffix ``.old`` lies next to the secret file, its secret is valid too. This
+    allows the secret to be rotated one machine at a time, without downtime.
+    """
 
     def __init__(self, access: Access | None = None, runtime: Runtime | None = None) -> None:
         access, runtime = access or Access(), runtime or SystemRuntime()
@@ -37,26 +37,29 @@ class Keyring:
 
     @property
     def given(self) -> tuple[bytes, ...]:
-        """Secrets that people gave, the newest first; none: strangers are let in unless there are users."""
+        """The configured secrets, newest first.
+
+        If there are none, anonymous clients are accepted unless the cluster has users.
+        """
         return self._secrets.now()
 
     @property
     def all(self) -> tuple[bytes, ...]:
-        """Every secret that counts."""
+        """All valid secrets."""
         return (*self.given, *self._kept)
 
     @property
     def key(self) -> str:
-        """``USER:KEY`` of a user; "": none."""
+        """The user's ``USER:KEY``, or "" if there is none."""
         return self._key.now()
 
     def keep(self, secrets: Iterable[str]) -> None:
-        """These are the ones that the cluster made itself and keeps in its store."""
+        """Set the secrets that the cluster generated itself and keeps in its store."""
         self._kept = tuple(secret.encode() for secret in secrets)
 
 
 class _Read(Generic[T]):
-    """What files say; looked at once in ``LOOK_MS``."""
+    """A value read from files, which are checked for changes at most once per ``LOOK_MS``."""
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class _Read(Generic[T]):
         self._seen: object = None
 
     def now(self) -> T:
-        """As last read without a fault."""
+        """Return the last value that was read successfully, reloading it if the files changed."""
         now_ms = self._runtime.monotonic_ms() if self._files else 0
         if self._files and now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = now_ms

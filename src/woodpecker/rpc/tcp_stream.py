@@ -1,4 +1,4 @@
-"""One connection, as both sides have it: frames in, frames out, signs of life."""
+"""One TCP connection with framing and heartbeats, as used by both clients and servers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PING = encode(Ping())
 
 
 class ConnectionUser(Protocol):
-    """Whose connection it is."""
+    """The owner of a connection, which receives its frames and events."""
 
     def connected(self) -> None:
         """Frames may be sent."""
@@ -30,17 +30,21 @@ class ConnectionUser(Protocol):
         """The network has taken everything that was sent."""
 
     def broken(self, why: str, error: Exception | None) -> None:
-        """Nothing comes and nothing goes any more. ``error``: what the peer sent was no frame, or TLS's."""
+        """Handle the end of the connection. ``error`` is its cause, such as a bad frame or TLS."""
 
 
 class Stream(asyncio.BufferedProtocol):
-    """See the module. Made before the connection is; one event loop.
+    """Sends and receives frames, and aborts the connection if the peer stops responding.
+
+    It sends a ping when it is otherwise idle. Create it before the connection exists, and use it on
+    one event loop.
 
     Args:
-        scratch: where to receive, shared by all connections of a loop.
+        scratch: the receive buffer, shared by all connections of a loop.
+
     Attributes:
-        parser: its limits may be changed.
-        is_paused: nothing is read.
+        parser: the frame parser, whose limits may be changed.
+        is_paused: whether reading is paused.
     """
 
     def __init__(
@@ -169,7 +173,7 @@ class Stream(asyncio.BufferedProtocol):
             self._outbox.close()
         self._owner.broken(self._why or _text(exc), self._error or exc)
 
-    # --- signs of life ---
+    # --- heartbeats ---
 
     def _set_timer(self) -> None:
         loop = asyncio.get_running_loop()
@@ -196,6 +200,7 @@ def _text(error: Exception | None) -> str:
 
 
 def _tune(sock: socket.socket) -> None:
-    # no TCP_USER_TIMEOUT: it also ends connections whose peer lives and reads no further for a while
+    # TCP_USER_TIMEOUT is not set, because it also ends connections to a live peer that has paused
+    # reading.
     if sock.family in (socket.AF_INET, socket.AF_INET6):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -1,8 +1,14 @@
-"""Port: where the open and closed parts of segments live, one adapter per kind.
+"""The port for storing open and closed segments. Each kind of segment has its own adapter.
 
-Life of a segment: ``prepare`` (before the CAS that opens it) -> ``SegmentWriter`` -> ``finish`` (live
-close) or, by a stranger, ``recover`` (fence, find the end E, make everything up to E safe) -> the
-closing CAS -> sealing reads it through ``source`` -> ``drop`` once the manifest allows it.
+A segment goes through these steps:
+
+1. ``prepare`` makes it ready, and a CAS of the manifest opens it.
+2. Its ``SegmentWriter`` appends blocks.
+3. The writer calls ``finish``. Otherwise ``recover`` fences the segment, finds its end E and makes
+   everything up to E durable.
+4. A CAS closes it.
+5. Sealing reads it through ``source``.
+6. ``drop`` deletes it once the manifest allows that.
 """
 
 from __future__ import annotations
@@ -26,15 +32,15 @@ class SegmentRef:
 
     log_id: str
     segment: Segment
-    name: str = ""  # of the log: nodes of kind quorum find its manifest by it
+    name: str = ""  # the log's name, by which quorum nodes find its manifest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recovered:
-    """What a fenced segment holds for ever: its end E, and what the closing CAS needs to know.
+    """The final contents of a fenced segment: its end E and the data for the closing CAS.
 
-    ``end`` is None if no block was found. ``facts`` are the register facts of its blocks, in order,
-    blocks without any left out.
+    ``end`` is None if no block was found. ``facts`` holds the register updates of its blocks in
+    order, omitting blocks that have none.
     """
 
     end: End | None
@@ -45,175 +51,192 @@ class Recovered:
 
 
 ReadManifest = Callable[[], Awaitable[Manifest]]
-"""Linearizable read of the manifest of the writer's log (a tombstone too). Raises: Unavailable."""
+"""Reads the log's manifest linearizably, including a tombstone. Raises: Unavailable."""
 
 
 class SegmentWriter(Protocol):
-    """The open end of one segment, owned by one writer. All calls from the loop's thread."""
+    """Appends blocks to one open segment. It has one owner and runs on the event loop's thread."""
 
     cut_bytes: int  # target size of a block
-    partial_slots: int  # a partial block is cut only while fewer blocks than this are in flight
-    can_be_stranded: (
-        bool  # it may lose the means to confirm a block, while others can still close it
-    )
-    on_roll: Callable[[], None] | None  # set by the driver: called when ``wants_roll`` becomes true
+    # A partial block is sent only while fewer blocks than this are in flight.
+    partial_slots: int
+    # Whether the writer can become unable to confirm blocks while recovery can still close the
+    # segment.
+    can_be_stranded: bool
+    # The driver sets this callback, which is called when ``wants_roll`` becomes true.
+    on_roll: Callable[[], None] | None
 
     @property
     def slots(self) -> int:
-        """Blocks that may be in flight now. 0: this segment can take none any more and is to be rolled."""
+        """How many blocks may be in flight now. 0 means that the segment must be rolled."""
 
     @property
     def wants_roll(self) -> bool:
         """Whether the segment should be closed soon and the next one opened elsewhere.
 
-        Before ``begin``: whether it had better be prepared anew.
+        Before ``begin``, it tells whether the segment should be prepared again.
         """
 
     def begin(self, segment: Segment) -> None:
-        """The CAS has opened the segment: its base_seq and prev_digest are final; blocks follow."""
+        """Start the segment after the CAS has opened it. Its base_seq and prev_digest are final."""
 
     def allocate(self, size_bytes: int) -> memoryview | None:
-        """A buffer to pack the next block into, or None: the packer makes its own."""
+        """Return a buffer for the next block, or None to let the packer allocate one."""
 
     def reserve(self, size_bytes: int) -> None:
-        """Make sure there is room for ``size_bytes`` more, before seqs are given out. Cheap.
+        """Reserve space for ``size_bytes`` more before seqs are assigned. This must be cheap.
 
         Raises:
-            NotWritten: no room now (disk full); the writer goes on once there is.
+            NotWritten: the disk is full. The writer can continue once there is space.
         """
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
-        """Start writing the next block; blocks come in order of their numbers.
+        """Start writing the next block. Blocks must be submitted in order of their numbers.
 
-        The future resolves, in order of the blocks, when the block is durable, the fence was looked at
-        after that, and readers may see it. It fails, and so do all later ones, with:
-            Fenced(outcome=): the segment is not ours any more.
-            OutcomeUnknown: the store failed for good, or ``append_timeout_ms`` passed.
-        After a failure nothing later is sent.
+        Futures complete in block order, once the block is durable, the fence has been checked
+        afterwards, and readers may see the block. After a failure, all later futures fail too and
+        nothing more is sent. The errors are:
+            Fenced(outcome=): another writer has taken over the segment.
+            OutcomeUnknown: the store failed permanently, or ``append_timeout_ms`` passed.
         """
 
     async def finish(self, end: End) -> None:
-        """Close at E = ``end`` (all submitted blocks are acknowledged); nothing is sent hereafter.
+        """End the segment at E = ``end``. All submitted blocks must have been acknowledged.
 
-        On return nobody can append to the segment, so that the closing CAS may name E.
-        Raises: Fenced, OutcomeUnknown, Unavailable: close as a stranger would (``recover``).
+        On return nobody can append to the segment, so the closing CAS may record E.
+
+        Raises: Fenced, OutcomeUnknown, Unavailable: the segment must be closed with ``recover``.
         """
 
     async def abandon(self) -> None:
-        """Let go of resources without closing the segment. Waits for writes under way."""
+        """Release resources without closing the segment. Waits for writes in progress."""
 
 
 class BlockSource(Protocol):
-    """Read access to one segment as some manifest showed it (OPEN, CLOSED at E, or SEALED)."""
+    """Reads one segment in the state that a manifest showed: OPEN, CLOSED at E, or SEALED."""
 
     def blocks(self, seq: int) -> AsyncIterator[Block]:
-        """Verified consecutive blocks from the one that holds ``seq``, up to what is visible now.
+        """Yield verified, consecutive blocks from the one that holds ``seq`` to the visible end.
 
-        Prefetches in the background, bounded in bytes; closing the iterator ends the prefetch.
-        Zero-entry blocks are included, those at ``seq`` before the one that holds it too (for the
-        segment's base_seq: from block 0). None if ``seq`` is not visible yet. A source asked again
-        where its last iteration ended goes on behind the blocks it gave.
+        A bounded number of bytes is prefetched in the background until the iterator is closed.
+        Blocks without entries are included, also those at ``seq`` that precede the block holding
+        it, so the segment's base_seq starts at block 0. Nothing is yielded if ``seq`` is not
+        visible yet. A call at the seq where the last iteration ended continues after the blocks
+        already yielded.
+
         Raises:
-            NotFound: blocks are gone (sealed, trimmed, deleted): read the manifest again.
-            Corrupt: bytes fail their checks. Unavailable: the store is away.
+            NotFound: the blocks were sealed, trimmed or deleted; read the manifest again.
+            Corrupt: the bytes fail their checks. Unavailable: the store is unreachable.
         """
 
     async def visible_end(self) -> int:
-        """The seq after the last one a reader may see here now. Raises: as ``blocks``."""
+        """Return the seq after the last entry that readers may see now. Raises: as ``blocks``."""
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
-        """Return when ``visible_end()`` may be above ``seq``, or after ``timeout_ms``; a hint.
+        """Wait until ``visible_end()`` may have passed ``seq``, or for ``timeout_ms``.
 
-        Wakes at once where it can (same process, inotify); else looks now and then, ever more rarely.
+        Returning is only a hint. The source wakes at once if it can be notified (same process,
+        inotify), and otherwise polls at growing intervals.
         """
 
     async def seq_at(self, timestamp_us: int) -> int:
-        """First visible seq whose timestamp is >= ``timestamp_us``, else ``visible_end()``."""
+        """Return the first visible seq at or after ``timestamp_us``, or else ``visible_end()``."""
 
     async def check_rest(self) -> None:
-        """For ``verify``: look at what lies beside the visible blocks of an OPEN or CLOSED segment.
+        """Check the data around the visible blocks of an OPEN or CLOSED segment, for ``verify``.
 
-        Alignment padding is zero; a CLOSED segment still has what stops a sleeping writer.
-        Raises: Corrupt(where=); else as ``blocks``.
+        Alignment padding must be zero, and a CLOSED segment must still have the fence that stops a
+        paused writer.
+
+        Raises: Corrupt(where=); otherwise as ``blocks``.
         """
 
     async def close(self) -> None:
-        """Release files; iterators end."""
+        """Release the files and end all iterators."""
 
 
 class SegmentStore(Protocol):
-    """One kind of segments in one place (bucket prefix, or buffer directory)."""
+    """Stores segments of one kind in one location, such as a bucket prefix or buffer directory."""
 
     kind: Kind
-    finds_leftovers: bool  # whoever holds the blocks finds by itself what a ``drop`` has missed
+    # Whether the holder of the blocks cleans up by itself what a ``drop`` has missed.
+    finds_leftovers: bool
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
     ) -> tuple[Place | None, SegmentWriter]:
-        """Get everything ready and durable for a segment that the next CAS opens.
+        """Durably prepare a segment that the next CAS will open.
 
-        ``segment`` has no place yet; a place returned (kinds file, quorum) goes into the CAS. Its
-        base_seq and prev_digest may still change: the segment before goes on while this one is made
-        ready (see ``begin``).
+        ``segment`` has no place yet. The kinds ``file`` and ``quorum`` return one, which the CAS
+        records. The segment's base_seq and prev_digest may still change, because its predecessor
+        keeps accepting blocks meanwhile (see ``begin``).
+
         Raises: NotWritten (disk full), Unavailable, InvalidRequest.
         """
 
     async def recover(self, ref: SegmentRef, *, token: str) -> Recovered:
-        """Fence an OPEN segment against its writer, find its end E, make all up to E safe.
+        """Fence an OPEN segment, find its end E, and make everything up to E durable.
 
-        ``token`` is the taker-over's. Idempotent; may be run by several at once; only a CAS fixes E.
+        ``token`` identifies the writer that is taking over. This is idempotent, and several
+        processes may run it at once, because only the closing CAS fixes E (L4).
+
         Raises:
-            Unavailable(host or pid): cannot be fenced from here. Corrupt: damaged below its end.
+            Unavailable(host or pid): the segment cannot be fenced from here.
+            Corrupt: the segment is damaged before its end.
         """
 
     async def salvage(self, ref: SegmentRef, *, token: str) -> Recovered:
-        """As ``recover``, for a segment that it refuses: up to the first block that is not there.
+        """Recover a segment that ``recover`` rejects, up to its first missing block.
 
-        Only after a person has accepted the loss of what follows (``woodpecker log recover``).
-        Raises: Unavailable: the writer may live and cannot be fenced from here.
+        Call it only after an operator has accepted the loss of the rest (``woodpecker log
+        recover``).
+
+        Raises: Unavailable: the writer may be alive and cannot be fenced from here.
         """
 
     def source(self, ref: SegmentRef) -> BlockSource:
-        """Reader of an OPEN or CLOSED segment."""
+        """Return a reader for an OPEN or CLOSED segment."""
 
     async def seal_in_place(
         self, ref: SegmentRef, tail: bytes, at: int, objects: ObjectStore, key: str
     ) -> bool:
-        """Turn a CLOSED segment into its sealed object at ``key`` without copying, where that is possible.
+        """Turn a CLOSED segment into its sealed object at ``key`` without copying, if possible.
 
         Args:
-            tail: index and footer for the blocks where they lie, padded; all of them were just verified.
-            at: byte at which the padding of the last one ends.
+            tail: the padded index and footer for the blocks at their present offsets. The caller
+                has just verified all blocks.
+            at: the byte offset at which the padding of the last block ends.
 
-        Returns: False: not possible here (another place, somebody still holds the segment); then the blocks
-            are copied.
+        Returns: False if the caller must copy the blocks instead, because the object belongs in
+        another location or the segment is still in use.
+
         Raises: NotFound: the segment is gone. Corrupt, Unavailable.
         """
 
     async def hand_over(self, ref: SegmentRef) -> bool:
-        """Tell whoever is closer to the data (kind quorum: its nodes) that the manifest has work for it.
+        """Notify whoever is closer to the data, such as quorum nodes, that there is work to do.
 
-        A CLOSED segment is to be sealed, or its log was deleted.
-        True: somebody was told, which is no promise. False: nobody is closer than the caller, or
-        nobody could be told. Raises: nothing.
+        The work is to seal a CLOSED segment or to clean up after a deleted log. True means that
+        someone was notified, not that the work will be done. False means that nobody is closer than
+        the caller, or that nobody could be reached. Raises: nothing.
         """
 
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
-        """Delete the blocks of a segment that is SEALED, trimmed, never opened, or of a deleted log.
+        """Delete the blocks of a segment that is SEALED, trimmed, never opened or in a deleted log.
 
-        ``keep_fence``: leave what stops a sleeping writer (end marks). False only when the log itself
-        was deleted 30 days ago. Idempotent. Raises: Unavailable.
+        ``keep_fence`` keeps the end marks that stop a paused writer (L8). It is False only when the
+        log was deleted at least 30 days ago. Idempotent. Raises: Unavailable.
         """
 
     async def reclaim(self, ref: SegmentRef, path: Path) -> None:
-        """The sealed object at ``path`` is trimmed and about to be deleted: the store may take the file away."""
+        """Offer the file of a trimmed sealed object to the store for reuse before it is deleted."""
 
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
-        """Segments (id, token of the writer that prepared them) of a log that have files here.
+        """List the log's segments that have files here, as (id, token of the preparing writer).
 
-        For finding what a killed process left behind. Blocks that lie in the object store are found
-        there, so kind ``object`` has none. Raises: Unavailable.
+        This finds what a killed process left behind. The kind ``object`` returns nothing, because
+        its blocks are found in the object store. Raises: Unavailable.
         """
 
     async def close(self) -> None:
-        """Release resources of the store."""
+        """Release the store's resources."""

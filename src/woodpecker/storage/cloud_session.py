@@ -1,8 +1,4 @@
-"""The SDK's store behind one bucket: made anew when its credentials, certificates or form were refused.
-
-Keys in files and variables, tokens of roles and root certificates are read when the SDK's store is made. What
-was refused was not carried out, so the same request may go out once more with what is there by then.
-"""
+"""The cloud SDK's client for one bucket, with renewal of its credentials."""
 
 from __future__ import annotations
 
@@ -20,10 +16,16 @@ T = TypeVar("T")
 
 
 class CloudSession:
-    """See the module. One event loop.
+    """Sends requests through the SDK's store, and recreates the store after certain refusals.
+
+    The SDK reads keys, role tokens and root certificates only when its store is created. If
+    credentials or certificates are refused, or the service demands checksums, the store is created
+    again. A refused request had no effect, so it is safe to send it once more. Use it on one event
+    loop.
 
     Attributes:
-        is_let_in: a request has been answered: from then on a refusal of the credentials may pass.
+        is_let_in: whether a request has succeeded. After that, a refusal of the credentials may be
+            temporary.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""The writing end of one data file: room, zeroing ahead, and the steps of writing one block.
+"""Appends blocks to one data file, and preallocates and zeroes the space ahead of them.
 
-Everything here blocks and runs on the segment's lane, or, for one small block on a fast disk, in the
-event loop. Writing into blocks that hold zeros already is twice as fast as into merely allocated ones:
-those cost a commit of the file system's journal each.
+Everything here blocks. It runs on the segment's lane or, for one small block on a fast disk, on the
+event loop. Overwriting zeros is twice as fast as writing to space that is only allocated, where
+each write costs a commit of the file system's journal.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ FIRST_ROOM_BYTES = 1 << 20  # ten thousand idle logs must not fill a disk
 MOST_ROOM_BYTES = 64 << 20
 FIRST_ZEROS_BYTES = 64 << 10
 MOST_ZEROS_BYTES = 1 << 20
-ZERO_FOR_BYTES = 256 << 10  # larger blocks gain less from zeros than those cost
+ZERO_FOR_BYTES = 256 << 10  # for larger blocks, zeroing costs more than it saves
 
 _ZEROS = memoryview(mmap(-1, MOST_ZEROS_BYTES))
 
 
 class Preallocation:
-    """Space allocated ahead of the blocks, in steps that grow with the file."""
+    """Allocates disk space ahead of the blocks, in steps that grow with the file."""
 
     def __init__(self, file: DataFile, threads: Threads) -> None:
         self._file = file
@@ -50,10 +50,10 @@ class Preallocation:
         self._lock = threading.Lock()
         self._is_closed = False
         self._is_asked = False
-        self.end = file.size // UNIT_BYTES * UNIT_BYTES  # a spare brings its room along
+        self.end = file.size // UNIT_BYTES * UNIT_BYTES  # a reused spare file already has space
 
     def ensure(self, end: int) -> None:
-        """Have space up to ``end`` at least. Raises: OSError: none is left."""
+        """Allocate space up to at least ``end``. Raises: OSError: the disk is full."""
         if end <= self.end:
             return
         with self._lock:
@@ -63,10 +63,10 @@ class Preallocation:
             try:
                 self._allocate(max(end, self.end + step))
             except OSError:
-                self._allocate(end)  # a nearly full disk: as much as is needed
+                self._allocate(end)  # the disk is nearly full, so take only what is needed
 
     def ensure_soon(self, end: int) -> None:
-        """Have a thread allocate more before ``end`` comes near the end of what there is."""
+        """Allocate more space in the background if ``end`` is close to the allocated end."""
         step = min(MOST_ROOM_BYTES, max(FIRST_ROOM_BYTES, self.end))
         if end + step // 2 > self.end and not self._is_asked:
             self._is_asked = True
@@ -74,7 +74,7 @@ class Preallocation:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a thread has been asked to allocate and is not done."""
+        """Whether a background allocation is pending."""
         return self._is_asked
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ class Preallocation:
         try:
             self.ensure(self.end + 1)
         except OSError:
-            return  # whoever needs the space will be told
+            return  # the write that needs the space will report the error
         finally:
             self._is_asked = False
 
@@ -94,13 +94,13 @@ class Preallocation:
         try:
             self._file.allocate(self.end, end)
         except OSError:
-            os.ftruncate(self._file.fd, self.end)  # what a failed attempt did allocate
+            os.ftruncate(self._file.fd, self.end)  # free what the failed attempt allocated
             raise
         self.end = end
 
 
 class ZeroAhead:
-    """Zeros written in front of the blocks, by another thread, while the blocks are small."""
+    """Writes zeros ahead of the blocks in a background thread, as long as the blocks are small."""
 
     def __init__(self, file: DataFile, room: Preallocation, threads: Threads) -> None:
         self._file = file
@@ -108,24 +108,25 @@ class ZeroAhead:
         self._threads = threads
         self._lock = threading.Lock()
         self._is_asked = False
-        self._is_off = not file.is_direct  # in the page cache an overwrite gains nothing
+        self._is_off = not file.is_direct  # with the page cache, overwriting is no faster
         self._is_closed = False
-        self.end = room.end  # everything below was written before; no zeros are ever written there
+        # Everything below this offset has been written before and is never zeroed.
+        self.end = room.end
 
     def first(self) -> None:
-        """Zero the beginning; tells whether direct writes work at all. Raises: OSError."""
+        """Zero the start of the file, which also tests that direct writes work. Raises: OSError."""
         if not self._is_off:
             self._file.write(_ZEROS[:FIRST_ZEROS_BYTES], 0)
             self.end = max(self.end, FIRST_ZEROS_BYTES)
 
     def take(self, end: int) -> None:
-        """Before a block is written up to ``end``: no zeros will be written there, nor are now."""
+        """Claim the space up to ``end`` for a block, so that zeroing can never overwrite it."""
         if end > self.end:
             with self._lock:
                 self.end = max(self.end, end)
 
     def ask(self, position: int) -> None:
-        """After a small block: see to it that the next ones meet zeros."""
+        """Schedule more zeroing after a small block, so that the next blocks overwrite zeros."""
         ahead = min(MOST_ZEROS_BYTES, max(FIRST_ZEROS_BYTES, position))
         if self._is_off or self._is_asked or position + ahead // 2 <= self.end:
             return
@@ -136,7 +137,7 @@ class ZeroAhead:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a thread has been asked to write zeros and is not done."""
+        """Whether background zeroing is pending."""
         return self._is_asked
 
     def close(self) -> None:
@@ -145,17 +146,18 @@ class ZeroAhead:
 
     def _zero(self, start: int, end: int) -> None:
         with self._lock:
-            if self.end == start and not self._is_closed:  # else blocks came faster than we did
+            # Skip the work if blocks have overtaken the zeroing.
+            if self.end == start and not self._is_closed:
                 try:
                     self._file.write(_ZEROS[: end - start], start)
                     self.end = end
                 except OSError:
-                    self._is_off = True  # the write of a block will meet the same and report it
+                    self._is_off = True  # the next block write will hit this error and report it
         self._is_asked = False
 
 
 class Appender:
-    """Writes blocks one after another; the first failure ends it."""
+    """Writes blocks to a data file one at a time. The first failure ends it."""
 
     def __init__(
         self, file: DataFile, side: SideFile, start: Position, index: Index,
@@ -167,7 +169,7 @@ class Appender:
         self.zeros = ZeroAhead(file, self.room, threads)
         self.position = start
         self.error = ""  # why the last block failed
-        self.is_stopped = False  # set in the loop: nothing is published any more
+        self.is_stopped = False  # set by the event loop to stop further publishing
         self._index = index
         self._buffers = buffers
         self._last_offset = 0
@@ -175,15 +177,15 @@ class Appender:
         self._first_us = 0
         self._last_us = 0
         self._hinted = start
-        self._is_plain = True  # no payload imitates a block
+        self._is_plain = True  # true while no payload looks like a block
 
     def begin(self, start: Position) -> None:
-        """Where the segment starts is final; what was published before any block follows it."""
+        """Set the segment's final start position and publish it, before the first block."""
         self.position = start
         self.side.publish(0, start.seq)
 
     def append(self, block: PackedBlock) -> Step:
-        """Write one block by the steps of ``core/file_rules``; returns how it ended."""
+        """Write one block by the steps of ``core/file_rules`` (L13) and return the outcome."""
         for step, do in _STEPS:
             try:
                 if not do(self, block):
@@ -196,7 +198,7 @@ class Appender:
                 return after(step, ok=False)
         return Step.ACKNOWLEDGED
 
-    # --- the steps: each tells whether it went well, or raises OSError ---
+    # --- the steps; each returns whether it succeeded, or raises OSError ---
 
     def _write(self, block: PackedBlock) -> bool:
         size = len(block.buffer)
@@ -204,7 +206,8 @@ class Appender:
         self.room.ensure(end)
         self.zeros.take(end)
         own = block.buffer.obj
-        if isinstance(own, mmap):  # packed into a buffer of ours, from its beginning
+        # A block in an mmap was packed into one of our buffers, starting at offset 0.
+        if isinstance(own, mmap):
             buffer = own
         else:
             buffer = self._buffers.take(end - start)
@@ -248,16 +251,16 @@ class Appender:
         )
 
     def afterwards(self) -> None:
-        """What is due after a block was acknowledged: readers woken, zeros ahead, room ahead."""
+        """Wake readers, and schedule zeroing and preallocation, after a block was acknowledged."""
         if self.side.is_awaited:
-            with suppress(OSError):  # readers look by themselves, only later
+            with suppress(OSError):  # readers also poll, so they only notice later
                 self.side.wake()
         if self.position.offset - self._last_offset <= ZERO_FOR_BYTES:
             self.zeros.ask(self.position.offset)
         self.room.ensure_soon(self.position.offset)
 
     def write_hint(self) -> None:
-        """Note how far the file is synced. Failing only makes a recovery slower: nothing needs it."""
+        """Record how far the file is synced. A failure is ignored, as it only slows recovery."""
         if self._hinted.offset == self.position.offset:
             return
         self._hinted = self.position
@@ -276,21 +279,23 @@ class Appender:
         return self.file.fd < 0
 
     def park(self) -> bool:
-        """Let go of lock, descriptors and mapping; False: a thread is at work on the file.
+        """Release the lock, descriptors and mapping. Return False if a thread is using the file.
 
-        Only while nothing is being appended. Raises: OSError.
+        Call it only while nothing is being appended. Raises: OSError.
         """
         if self.room.is_busy or self.zeros.is_busy:
             return False
-        os.ftruncate(self.file.fd, self.position.offset)  # room ahead: it is taken again on return
+        # Give back the preallocated space. It is allocated again after unparking.
+        os.ftruncate(self.file.fd, self.position.offset)
         self.room.end = self.zeros.end = self.position.offset
-        fcntl.flock(self.file.fd, fcntl.LOCK_UN)  # also of a copy that a forked child may have
+        # Unlock explicitly, because a forked child may hold a copy of the descriptor.
+        fcntl.flock(self.file.fd, fcntl.LOCK_UN)
         self.file.close()
         self.side.close()
         return True
 
     def unpark(self) -> bool:
-        """Take everything back; False: a taker-over was here. Raises: OSError."""
+        """Reopen and lock the files. Return False if the log was taken over. Raises: OSError."""
         side = None
         try:
             self.file.reopen()
@@ -300,7 +305,7 @@ class Appender:
                 self.side, side = side, None
                 return True
         except FileNotFoundError:
-            pass  # sealed, trimmed or deleted since
+            pass  # the segment was sealed, trimmed or deleted meanwhile
         except BaseException:
             if self.file.is_open:
                 self.file.close()
@@ -312,7 +317,10 @@ class Appender:
         return False
 
     def close(self, *, trim: bool) -> None:
-        """Release lock, descriptors and mapping; ``trim`` gives unused space back. Raises: OSError."""
+        """Release the lock, descriptors and mapping. Raises: OSError.
+
+        ``trim`` also frees the unused space at the end of the file.
+        """
         self.room.close()
         self.zeros.close()
         if self.is_parked:

@@ -1,9 +1,4 @@
-"""Writer of one ``file`` segment, the side that lives in the event loop.
-
-Blocks go to the segment's lane (a thread); a small one goes straight to the disk from the loop if the
-disk is fast, nothing else is under way and no other log is being written: that saves the hop, a third
-of the latency. It is the only blocking call made in the loop (``_append_inline``).
-"""
+"""The event loop's side of writing a ``file`` segment. ``append.py`` does the blocking I/O."""
 
 from __future__ import annotations
 
@@ -34,27 +29,29 @@ from woodpecker.segments.file.aligned import BUFFER_BYTES, SMALL_BYTES, Buffers
 from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.recovery import first_position
 
-_MARGIN_BYTES = 1 << 16  # headers and padding of what is reserved
+_MARGIN_BYTES = 1 << 16  # allowance for headers and padding in a reservation
 MOST_OPEN_WRITERS = 1000
-_TRIES = 4  # writers looked at for parking when one more opens its files
-_LINE_MS = 5.0  # between looks of a writer that waits for descriptors
-_TRIM_S = 0.05  # after a burst, between looks for writers that can be parked
+_TRIES = 4  # writers considered for parking when another one opens its files
+_LINE_MS = 5.0  # polling interval of a writer that waits for descriptors
+_TRIM_S = 0.05  # interval between attempts to park writers after a burst
 _NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
-_ALONE_MS = 1000.0  # a writer that was silent for so long does not count as another one
+_ALONE_MS = 1000.0  # a writer that was idle for this long no longer counts as active
 
 
 class Disk:
-    """What the writers of one buffer directory share (used in the loop only).
+    """The state shared by the writers of one buffer directory. Use it only on the event loop.
+
+    It limits how many writers have open files by parking idle ones, which closes their files.
 
     Attributes:
-        newest: the writer that was used last, where that is known; it has its files open.
+        newest: the most recently used writer, if known. Its files are open.
     """
 
     def __init__(self, runtime: Runtime, *, open_writers: int) -> None:
         self.runtime = runtime
         self.pace = Pace()
         self._open_writers = open_writers
-        self._open: OrderedDict[FileWriter, None] = OrderedDict()  # the least used first
+        self._open: OrderedDict[FileWriter, None] = OrderedDict()  # least recently used first
         self.newest: FileWriter | None = None
         self._trimming: asyncio.TimerHandle | None = None
         self._last: object = None
@@ -62,7 +59,7 @@ class Disk:
         self._shared_ms = -_ALONE_MS
 
     def is_alone(self, writer: object, now_ms: float) -> bool:
-        """Note that ``writer`` writes; tells whether no other one did lately."""
+        """Record a write by ``writer``, and return whether no other writer was active recently."""
         if writer is not self._last:
             if now_ms - self._last_ms < _ALONE_MS:
                 self._shared_ms = now_ms
@@ -71,7 +68,7 @@ class Disk:
         return now_ms - self._shared_ms >= _ALONE_MS
 
     def used(self, writer: FileWriter) -> None:
-        """``writer`` has its files open and uses them; others are parked if too many have."""
+        """Mark ``writer`` as most recently used, and park others if too many have open files."""
         self.newest = writer
         self._open[writer] = None
         self._open.move_to_end(writer)
@@ -81,7 +78,7 @@ class Disk:
             self._trimming = loop.call_later(_TRIM_S, self._trim, loop)
 
     def has_place(self) -> bool:
-        """Whether one more parked writer may open its files; idle ones are parked for it."""
+        """Park idle writers if necessary, and return whether one more may open its files."""
         self._park_down_to(self._open_writers - 1)
         return len(self._open) < self._open_writers
 
@@ -94,10 +91,10 @@ class Disk:
             if oldest.park():
                 del self._open[oldest]
             else:
-                self._open.move_to_end(oldest)  # at work: try again later
+                self._open.move_to_end(oldest)  # it is busy, so try again later
 
     def _trim(self, loop: asyncio.AbstractEventLoop) -> None:
-        """After a burst: park until no more are open than should be."""
+        """Park writers after a burst, until the number with open files is within the limit."""
         self._trimming = None
         for _ in range(len(self._open) // _TRIES):
             self._park_down_to(self._open_writers)
@@ -105,13 +102,13 @@ class Disk:
             self._trimming = loop.call_later(_TRIM_S, self._trim, loop)
 
     def released(self, writer: FileWriter) -> None:
-        """``writer`` has no files open any more, or never will again."""
+        """Stop counting ``writer``, whose files are closed or about to be closed."""
         self._open.pop(writer, None)
         self.newest = None
 
 
 def open_writers_limit() -> int:
-    """How many writers may keep their files open: each takes three descriptors."""
+    """Return how many writers may keep their files open. Each uses three descriptors."""
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return max(8, min(MOST_OPEN_WRITERS, soft // 12))
 
@@ -123,10 +120,17 @@ class _Job(Struct, frozen=True, eq=False):
 
 
 class FileWriter:
-    """See the port, ``SegmentWriter``. ``reserve`` counts all that is not submitted yet."""
+    """The ``SegmentWriter`` for ``file`` segments.
+
+    Blocks are written on the segment's lane, which is a thread. A small block is written directly
+    from the event loop if the disk is fast, the lane is idle and no other log is being written.
+    That saves the thread switch, which is a third of the latency.
+
+    The size given to ``reserve`` must cover everything that is not submitted yet.
+    """
 
     cut_bytes = BUFFER_BYTES
-    slots = 2  # one is being synced, the next is packed or waits
+    slots = 2  # one block is being synced while the next is packed or waits
     partial_slots = 1
     can_be_stranded = False
     wants_roll = False
@@ -142,7 +146,8 @@ class FileWriter:
         self._timeout_ms = timeout_ms
         self._loop = asyncio.get_running_loop()
         self._jobs: deque[_Job] = deque()
-        self._held: deque[_Job] = deque()  # of these, not on the lane yet: waiting for descriptors
+        # The jobs that are not on the lane yet, because they wait for file descriptors.
+        self._held: deque[_Job] = deque()
         self._in_line: asyncio.Task[None] | None = None
         self._submitted_bytes = appender.position.offset
         self._failure: Callable[[], WoodpeckerError] | None = None
@@ -155,10 +160,10 @@ class FileWriter:
         self._has_begun = True
         self._appender.begin(first_position(segment))
 
-    # --- parking: ten thousand idle logs must not need thirty thousand descriptors ---
+    # --- parking, so that ten thousand idle logs do not need thirty thousand descriptors ---
 
     def park(self) -> bool:
-        """Let go of lock and descriptors until the next append; False: not now."""
+        """Release the lock and descriptors until the next append. False means not possible now."""
         if self._jobs or not self._has_begun or self._is_released or not self._lane.is_idle:
             return False
         try:
@@ -167,7 +172,7 @@ class FileWriter:
             return False
 
     def _unpark(self) -> None:
-        """Take lock and descriptors back, or end: a taker-over was here. Raises: OSError."""
+        """Reopen and lock the files, or fail if the log was taken over. Raises: OSError."""
         if self._appender.is_parked and not self._appender.unpark():
             path = self._appender.file.path
             self._fail(
@@ -177,7 +182,7 @@ class FileWriter:
 
     def allocate(self, size_bytes: int) -> memoryview | None:
         if size_bytes <= SMALL_BYTES:
-            return None  # a copy on the way out costs less than a large buffer each
+            return None  # copying a small block is cheaper than giving each a large buffer
         return memoryview(self._buffers.take(size_bytes))[:size_bytes]
 
     def reserve(self, size_bytes: int) -> None:
@@ -213,7 +218,7 @@ class FileWriter:
         return future
 
     def _try_to_use(self) -> bool:
-        """Have the files open for a block; False: there is no descriptor for them now, or we failed."""
+        """Open the files for a block. False means no free descriptors, or a failed writer."""
         if self._held or (self._appender.is_parked and not self._disk.has_place()):
             return False
         try:
@@ -226,7 +231,7 @@ class FileWriter:
         return self._failure is None
 
     def _stand_in_line(self, job: _Job) -> None:
-        """More writers are at work than may have files open: this block waits for its turn."""
+        """Hold a block back until this writer may open its files."""
         self._held.append(job)
         self._see_to_deadlines()
         if self._in_line is None or self._in_line.done():
@@ -243,7 +248,7 @@ class FileWriter:
                 self._lane.put(partial(self._append, job))
 
     def _make_usable(self) -> None:
-        """Have the files open, and be the last one to be parked. Raises: OSError."""
+        """Open the files and mark this writer as most recently used. Raises: OSError."""
         if self._failure is None and self._appender.is_parked:
             self._unpark()
         if self._failure is None:
@@ -258,7 +263,7 @@ class FileWriter:
         )
 
     def _append_inline(self, job: _Job, now_ms: float) -> None:
-        """Write, sync and acknowledge in the loop: the one place where the loop waits for a disk."""
+        """Write, sync and acknowledge a block directly, blocking the event loop meanwhile."""
         step = self._appender.append(job.block)
         self._settle(job, step, now_ms, self._disk.runtime.monotonic_ms())
         self._appender.afterwards()
@@ -266,7 +271,7 @@ class FileWriter:
             self._lane.put(self._appender.write_hint)
 
     def _append(self, job: _Job) -> None:
-        """On the lane."""
+        """Write one block and post the result to the event loop. Runs on the lane."""
         if self._appender.is_stopped:
             return
         begin_ms = self._disk.runtime.monotonic_ms()
@@ -281,9 +286,9 @@ class FileWriter:
                 self._appender.write_hint()
 
     def _settle(self, job: _Job, step: Step, begin_ms: float, end_ms: float) -> None:
-        """Resolve the oldest job, which is this one; a failure fails all that wait."""
+        """Complete ``job``, which is the oldest one. A failure fails all pending jobs."""
         if self._failure is not None:
-            return  # this job has failed with the others already
+            return  # this job has already failed with the others
         if step is not Step.ACKNOWLEDGED:
             self._fail(self._why(step))
             return
@@ -296,7 +301,7 @@ class FileWriter:
             self._take_back(job.block)
 
     def _take_back(self, block: PackedBlock) -> None:
-        """Use the block's buffer again; blocks that failed keep theirs, to be packed anew."""
+        """Recycle a written block's buffer. Failed blocks keep theirs, to be packed again."""
         own = block.buffer.obj
         if isinstance(own, mmap):
             self._buffers.give(own)
@@ -324,7 +329,7 @@ class FileWriter:
             self._watch = self._disk.runtime.spawn(self._watch_deadlines(), "file-deadlines")
 
     async def _watch_deadlines(self) -> None:
-        """Fail blocks that a hanging disk keeps for too long; ends when none waits."""
+        """Fail the writer if a hanging disk holds a block too long. Ends when none is pending."""
         while self._jobs:
             await self._disk.runtime.sleep_ms(min(1000.0, self._timeout_ms / 4))
             now_ms = self._disk.runtime.monotonic_ms()
@@ -348,7 +353,7 @@ class FileWriter:
         await self._release(lambda: self._finish(end))
 
     def _come_back(self) -> None:
-        """Raises: Fenced, Unavailable."""
+        """Unpark the writer so that it can finish the segment. Raises: Fenced, Unavailable."""
         try:
             self._unpark()
         except OSError as error:
@@ -359,7 +364,7 @@ class FileWriter:
             raise self._failure()
 
     def _finish(self, end: End) -> None:
-        """On the lane: nothing was written after E, and after this nothing can be."""
+        """Check that the file ends at E and close it, so that nothing follows. Runs on the lane."""
         here = self._appender.position
         is_fenced = self._appender.side.is_fenced
         assert (here.block - 1, here.seq, here.digest.hex()) == (end.block, end.seq, end.digest)
@@ -374,7 +379,7 @@ class FileWriter:
         path = self._appender.file.path
         if self._failure is None:
             self._fail(lambda: OutcomeUnknown(f"{path}: the writer was abandoned while writing"))
-        # A file without blocks may be a spare, with all its old ones.
+        # Truncate a file without blocks, because it may be a reused spare full of old blocks.
         await self._release(lambda: self._appender.close(trim=not self._submitted_bytes))
 
     async def _release(self, work: Callable[[], None]) -> None:
@@ -388,7 +393,7 @@ class FileWriter:
             async with asyncio.timeout(self._timeout_ms / 1000):
                 await self._lane.start(work)
         except TimeoutError:
-            # the lane does it as soon as the disk answers; until then the lock is held
+            # The lane finishes the work when the disk responds, and holds the lock until then.
             raise Unavailable(
                 f"{path}: the disk did not answer within {self._timeout_ms} ms"
             ) from None

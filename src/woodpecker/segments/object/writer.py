@@ -1,4 +1,4 @@
-"""Writer of one segment of kind ``object``: carries out the effects of ``core/object_append.py``."""
+"""The writer of ``object`` segments. It carries out the effects of ``core/object_append.py``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SLOTS = 8
 
 @dataclass(slots=True)
 class _Sent:
-    """A block (or our end mark, without ``block``) handed to the store and not yet acknowledged."""
+    """An unacknowledged block that was sent to the store, or the end mark if ``block`` is None."""
 
     data: Buffer
     future: asyncio.Future[None]
@@ -46,7 +46,7 @@ class _Sent:
 
 
 class ObjectSegmentWriter:
-    """Creates blocks with several requests under way, acknowledges in order, ends with a mark."""
+    """Creates one object per block concurrently, acknowledges in order and ends with a mark."""
 
     cut_bytes = CUT_BYTES
     slots = SLOTS
@@ -71,40 +71,40 @@ class ObjectSegmentWriter:
         self._log_id = log_id
         self._segment = segment
         self._tails = tails
-        self._tail: ObjectTail | None = None  # from ``begin`` on
+        self._tail: ObjectTail | None = None  # set by ``begin``
         self._read_manifest = read_manifest
         self._timeout_ms = timeout_ms
         self._pipeline = rules.Pipeline()
         self._sent: dict[int, _Sent] = {}
         self._tasks = TaskSet(runtime)
         self._last_trouble = ""
-        self._ended: WoodpeckerError | None = None  # what blocks submitted later fail with
+        self._ended: WoodpeckerError | None = None  # the error for blocks submitted after the end
         self._is_watched = False
 
     def begin(self, segment: Segment) -> None:
-        """Readers of this process may follow from here on: only now the segment is surely ours."""
+        """Let readers in this process follow the segment, now that this writer surely owns it."""
         self._tail = self._tails.open(self._log_id, segment)
 
     def allocate(self, size_bytes: int) -> memoryview | None:
-        """The packer's own buffer serves: it is handed to the store as it is."""
+        """Return None, because the packer's own buffer can be sent to the store as it is."""
         return None
 
     def reserve(self, size_bytes: int) -> None:
-        """A bucket is never full."""
+        """Do nothing, because a bucket is never full."""
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
-        """Start creating the next block (see the port)."""
+        """Start creating the object of the next block."""
         number = block.header.number
         if self._ended is not None:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            future.set_exception(self._ended)  # it is not handed to the store
+            future.set_exception(self._ended)  # the block is not sent to the store
             return future
         future = self._hand_over(number, block.buffer, block)
         self._advance(rules.Submit(number=number))
         return future
 
     async def finish(self, end: End) -> None:
-        """Create the end mark at E + 1; on return no block can follow, whoever sends it."""
+        """Create the end mark at E + 1, so that nobody can add another block (L8)."""
         if self._ended is not None:
             raise self._ended
         number = end.block + 1
@@ -122,7 +122,7 @@ class ObjectSegmentWriter:
             await self.abandon()
 
     async def abandon(self) -> None:
-        """Stop; requests under way are cancelled and may still take effect."""
+        """Stop the writer. Requests in flight are cancelled but may still take effect."""
         gone = OutcomeUnknown(f"{self._where()}: the writer was abandoned before an answer came")
         self._end(self._pipeline.acked, NotWritten(f"{self._where()}: the writer was abandoned"))
         self._fail_from(0, lambda _number: gone)
@@ -178,9 +178,9 @@ class ObjectSegmentWriter:
         )
 
     async def _create(self, number: int) -> None:
-        """Until there is an answer that means something; what it means, ``core`` says."""
+        """Create the object, retrying while it was certainly not sent, and report the result."""
         backoff = Backoff(self._runtime)
-        while number in self._sent:  # else it has failed meanwhile
+        while number in self._sent:  # stop if the block has failed meanwhile
             try:
                 await self._objects.create(self._key(number), self._sent[number].data)
             except (AlreadyExists, OutcomeUnknown) as error:
@@ -188,14 +188,18 @@ class ObjectSegmentWriter:
                 self._advance(rules.Unclear(number=number))
                 return
             except WoodpeckerError as error:
-                # certainly not sent (store away, rights or bucket gone): the same create again
+                # The request certainly had no effect (the store is unreachable, or the permission
+                # or bucket is missing), so repeat it.
                 await self._bear(error, backoff)
             else:
                 self._advance(rules.Stored(number=number))
                 return
 
     async def _judge(self, number: int) -> None:
-        """Read the object, and the manifest after it; both until they answer or the time is over."""
+        """Resolve an unclear create by reading the object, then the manifest unless it is ours.
+
+        Both reads are retried until they succeed or the block times out.
+        """
         found = await self._patiently(number, lambda: self._look(number))
         fate = None
         if found is None:
@@ -205,7 +209,8 @@ class ObjectSegmentWriter:
             if manifest is None:
                 return
             fate = self._fate(manifest)
-            if found is rules.Found.NOTHING:  # a repeated create must not spin
+            # Pause, so that repeating the create does not become a busy loop.
+            if found is rules.Found.NOTHING:
                 await self._runtime.sleep_ms(delay_ms(2, self._runtime.random()))
         self._advance(rules.Judged(number=number, found=found, fate=fate))
 
@@ -217,7 +222,8 @@ class ObjectSegmentWriter:
             return rules.Found.NOTHING
         head = memoryview(sent)[:HEADER_BYTES]
         if info.size == len(sent) and memoryview(data) == head:
-            return rules.Found.MINE  # the head holds digest, or token: it is ours to the last byte
+            # The header contains the block's digest or our token, so the whole object is ours.
+            return rules.Found.MINE
         return rules.Found.MARK if endmark.is_mark_size(info.size) else rules.Found.FOREIGN
 
     def _fate(self, manifest: Manifest) -> rules.Fate:
@@ -230,9 +236,9 @@ class ObjectSegmentWriter:
         return rules.Fate(state=None, mine=False)
 
     async def _patiently(self, number: int, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """The answer, however long it takes; None: block ``number`` has failed meanwhile.
+        """Retry ``ask`` until it succeeds. Return None if block ``number`` fails meanwhile.
 
-        Whatever cannot be read is unknown, never an answer: a manifest of a newer format, too.
+        A failed read never counts as a result, not even for a manifest in a newer format.
         """
         backoff = Backoff(self._runtime)
         while number in self._sent:
@@ -243,7 +249,7 @@ class ObjectSegmentWriter:
         return None
 
     async def _bear(self, error: WoodpeckerError, backoff: Backoff) -> None:
-        """Pause before the next try; the watch ends it all when the time is over."""
+        """Back off before the next attempt. ``_watch`` enforces the timeout."""
         self._last_trouble = str(error)
         if isinstance(error, Closed):
             self._give_up(f"{self._where()}: the client was closed before its writer")
@@ -251,7 +257,7 @@ class ObjectSegmentWriter:
         await backoff.pause()
 
     async def _watch(self) -> None:
-        """Give up when the oldest block has been without an answer for too long."""
+        """End the writer when the oldest block has had no response for too long."""
         while self._sent:
             oldest = next(iter(self._sent.values()))
             left_ms = oldest.since_ms + self._timeout_ms - self._runtime.monotonic_ms()
@@ -269,7 +275,7 @@ class ObjectSegmentWriter:
         self._fail_from(0, lambda _number: error)
 
     def _end(self, limit: int, error: WoodpeckerError) -> None:
-        """Send nothing any more; blocks from ``limit`` on are no longer waited for."""
+        """Stop sending, and stop waiting for the blocks from ``limit`` on."""
         self._ended = self._ended or error
         self._pipeline = replace(self._pipeline, limit=limit)
 
@@ -279,7 +285,9 @@ class ObjectSegmentWriter:
             if not future.done():
                 error: WoodpeckerError = error_of(number)
                 future.set_exception(error)
-                future.exception()  # a writer that is being dropped need not look at each
+                # Mark the error as retrieved, because a writer that is being dropped may never
+                # await this future.
+                future.exception()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         self._tasks.spawn(work, f"segment {self._segment.id}: {name}")

@@ -1,8 +1,4 @@
-"""Blocks of one segment on their way to one member of its ensemble.
-
-Blocks are sent ahead, in order; after trouble again from the first one that the member has not
-acknowledged. What the answers mean for the segment, ``core/quorum_append.py`` says.
-"""
+"""Replication of one segment to one replica. ``core/quorum_append.py`` interprets the responses."""
 
 from __future__ import annotations
 
@@ -28,7 +24,7 @@ _LOSSES = (Verdict.FOREIGN, Verdict.RETIRED, Verdict.MISMATCH)
 
 
 class PipeOwner(Protocol):
-    """The writer, as its pipes see it."""
+    """The view that a ``Pipe`` has of its segment writer."""
 
     name: str  # of the log
     pipeline: rules.Pipeline
@@ -56,7 +52,11 @@ class PipeOwner(Protocol):
 
 
 class Pipe:
-    """See the module. ``quorum_links.User`` of its peer."""
+    """Sends a segment's blocks to one replica, in order and without waiting for each response.
+
+    After a failure it resends from the first block that the replica has not acknowledged. It
+    implements ``quorum_links.User`` for its peer.
+    """
 
     __slots__ = (
         "_bytes", "_next", "_owner", "_round", "_told", "_tries", "index", "is_lost", "peer",
@@ -71,9 +71,9 @@ class Pipe:
         self.timer: asyncio.TimerHandle | None = None  # until the next try, after a refusal
         self._owner = owner
         self._next = 0  # number of the block to be sent next
-        self._round = (
-            0  # grows when sending begins anew: refusals of what was sent before say nothing
-        )
+        # The round increases whenever sending restarts, so that refusals of earlier requests are
+        # ignored.
+        self._round = 0
         self._bytes = 0  # sent in this round and not answered
         self._told = NO_BLOCK  # the LAC that the member was told last
         self._tries = 0
@@ -122,7 +122,7 @@ class Pipe:
         self.peer.leave(self)
 
     def _rewind(self) -> None:
-        """Begin anew behind what the member has acknowledged."""
+        """Restart sending after the last block that the replica acknowledged."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -131,7 +131,7 @@ class Pipe:
         self._bytes = 0
 
     def _later(self) -> None:
-        """Begin anew, after a pause that grows."""
+        """Restart sending after an exponential backoff."""
         self._rewind()
         self._tries += 1
         pause_ms = delay_ms(self._tries, self._owner.chance())

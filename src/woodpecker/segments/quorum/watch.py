@@ -1,9 +1,4 @@
-"""What looks after all quorum writers of one client: one timer for thousands of them.
-
-A few times a second: is a block overdue, has a member been away for too long, does a better ensemble
-exist? Writers that make trouble are looked at singly, the others in slices. Where nothing is written
-nothing is done but that.
-"""
+"""Monitoring of all quorum writers of one client, with timers that thousands of them share."""
 
 from __future__ import annotations
 
@@ -34,7 +29,7 @@ BEHIND_BYTES = 128 << 20  # acknowledged, and kept for slow members, of all writ
 
 
 class Writer(Protocol):
-    """A quorum writer, as it is looked after (``writer.py``)."""
+    """The view that ``Watch`` has of a quorum writer (``writer.py``)."""
 
     log_id: str
     ensemble: Ensemble
@@ -80,10 +75,15 @@ class Writer(Protocol):
 
 
 class Watch:
-    """See the module. One event loop.
+    """Checks a client's quorum writers a few times per second. Use it on one event loop.
+
+    It looks for overdue blocks, replicas that have been unreachable for too long, and better
+    ensembles. Writers with a problem are checked individually, and the others a slice per tick. An
+    idle writer costs nothing beyond that. It also sends the LAC when no block carries it, and
+    notifies nodes of manifest changes.
 
     Attributes:
-        writers: all that are open, by log and segment.
+        writers: all open writers, by log id and segment id.
     """
 
     def __init__(self, links: Links, runtime: Runtime) -> None:
@@ -183,10 +183,10 @@ class Watch:
     # --- telling of manifests ---
 
     def announce(self, name: str, peers: Iterable[Peer]) -> None:
-        """The manifest of log ``name`` is about to move: tell nodes a little later, or when all ends.
+        """Notify nodes of an upcoming change of the log's manifest, after a delay or on close.
 
-        Nodes that seal it soon make redundancy whole again; those that do not hear of it look by themselves,
-        much later.
+        A notified node seals the segment promptly, which restores full redundancy. Other nodes only
+        notice at their next periodic check, much later.
         """
         self._news |= dict.fromkeys((name, peer) for peer in peers)
         if self._announcing is None and self._news:

@@ -1,9 +1,4 @@
-"""Writer of one segment of kind ``quorum``: carries out the effects of ``core/quorum_append.py``.
-
-It has no task and no timer of its own: answers drive it, and ``watch.py`` looks after all writers
-of a client. A block is kept until every member that is not lost has it; what the slowest members lack
-is bounded in bytes, then they are given up.
-"""
+"""The writer of ``quorum`` segments. It carries out the effects of ``core/quorum_append.py``."""
 
 from __future__ import annotations
 
@@ -34,18 +29,19 @@ from woodpecker.segments.quorum.links import Peer
 from woodpecker.segments.quorum.pipe import Pipe
 from woodpecker.segments.quorum.watch import Watch
 
-CUT_BYTES = 512 << 10  # half of that costs a tenth of the throughput, twice that gains nothing
-WINDOW_BYTES = 16 << 20  # not acknowledged
-PRESSED_WINDOW_BYTES = 1 << 20  # ... where a member is above its soft watermark: slow down
+# Half this size costs a tenth of the throughput, and twice this size gains nothing.
+CUT_BYTES = 512 << 10
+WINDOW_BYTES = 16 << 20  # limit on unacknowledged bytes
+PRESSED_WINDOW_BYTES = 1 << 20  # the same while a replica is above its soft watermark
 WINDOW_BLOCKS = 512
-BEHIND_BYTES = 32 << 20  # acknowledged, and kept for members that lack them
-SMALL_SEGMENT_BYTES = 64 << 20  # of two members: not much should depend on so few
-PRESSED_SEGMENT_BYTES = 8 << 20  # where a member is above its soft watermark: seal early
-LATE_MS = 3_000.0  # a member that has left a block unanswered for so long is to be replaced
+BEHIND_BYTES = 32 << 20  # limit on acknowledged bytes kept for lagging replicas
+SMALL_SEGMENT_BYTES = 64 << 20  # segment size with two replicas, to limit the data at risk
+PRESSED_SEGMENT_BYTES = 8 << 20  # seal this early if a replica is above its soft watermark
+LATE_MS = 3_000.0  # a replica that leaves a block unanswered for this long should be replaced
 
 
 class _Block(Struct, eq=False):
-    """A block that some member may still lack."""
+    """A block that is kept because some replica may still lack it."""
 
     buffer: memoryview
     future: asyncio.Future[None]
@@ -54,18 +50,22 @@ class _Block(Struct, eq=False):
 
 
 class QuorumSegmentWriter:
-    """See the port, ``SegmentWriter``.
+    """The ``SegmentWriter`` that replicates each block to an ensemble of nodes.
+
+    It has no timer or permanent task. Responses drive it, and ``watch.py`` monitors all writers of
+    a client. A block is kept until every replica that is not lost has it. When the slowest replicas
+    lag by too many bytes, they are given up.
 
     Attributes:
-        ensemble: its members, by the index that ``pipeline`` uses.
-        manifest: the log's, without its segments: what placement needs to know.
-        pipeline: state by the rules.
-        visible_seq: the seq after the last entry that is confirmed.
+        ensemble: the replicas, in the order of the indexes that ``pipeline`` uses.
+        manifest: the log's manifest without its segments, as needed for placement.
+        pipeline: the state of the rules in ``core/quorum_append.py``.
+        visible_seq: the seq after the last confirmed entry.
     """
 
     cut_bytes = CUT_BYTES
     partial_slots = 2
-    can_be_stranded = True  # too few members may be left to confirm, and enough to fence
+    can_be_stranded = True  # the remaining replicas may suffice to fence but not to confirm
 
     def __init__(
         self,
@@ -92,23 +92,23 @@ class QuorumSegmentWriter:
         self._pipes = tuple(
             Pipe(self, index, peer, self._target(index)) for index, peer in enumerate(peers)
         )
-        self._blocks: dict[int, _Block] = {}  # kept, by number; consecutive up to ``pipeline.sent``
-        self._first = 0  # number of the first one kept
-        self._resolved = NO_BLOCK  # number of the last one whose future is done
+        # The kept blocks by number. They are consecutive up to ``pipeline.sent``.
+        self._blocks: dict[int, _Block] = {}
+        self._first = 0  # number of the first kept block
+        self._resolved = NO_BLOCK  # number of the last block whose future is done
         self._kept_bytes = 0
-        self._open_bytes = 0  # of these, not acknowledged
-        self._behind_bytes = 0  # the others, as the watch counts them
-        self._total_bytes = 0  # ever submitted
+        self._open_bytes = 0  # kept bytes that are not acknowledged
+        self._behind_bytes = 0  # kept bytes that are acknowledged, as reported to the watch
+        self._total_bytes = 0  # all bytes ever submitted
         self._sent_ms = 0.0  # when the last block was submitted
         self._missing = frozenset(pipe.index for pipe in self._pipes if not pipe.is_up)
         self._has_begun = False
-        self._is_leaving = False  # the watch wants the segment closed
-        self._why = ""  # what ended it
-        self._ended: WoodpeckerError | None = None  # what blocks submitted later fail with
+        self._is_leaving = False  # the segment should be rolled
+        self._why = ""  # why the writer ended
+        self._ended: WoodpeckerError | None = None  # the error for blocks submitted after the end
         self._judging: asyncio.Task[None] | None = None
-        self._moved: asyncio.Future[None] | None = (
-            None  # somebody waits for the next confirmed block
-        )
+        # This future exists while someone waits for the next confirmed block.
+        self._moved: asyncio.Future[None] | None = None
 
     def _target(self, index: int) -> Target:
         return Target(
@@ -121,7 +121,7 @@ class QuorumSegmentWriter:
     # --- the port ---
 
     def begin(self, segment: Segment) -> None:
-        """The segment is ours: hold on to its members."""
+        """Attach to the replicas, now that the CAS has opened the segment."""
         self._segment = segment
         self.visible_seq = segment.base_seq
         self._has_begun = True
@@ -138,12 +138,12 @@ class QuorumSegmentWriter:
 
     @property
     def key(self) -> tuple[str, int]:
-        """(log id, segment id)."""
+        """The log id and the segment id."""
         return self.log_id, self._segment.id
 
     @property
     def slots(self) -> int:
-        """Blocks that may be in flight: as many as fit in the window; 0 once none can be confirmed."""
+        """How many blocks fit in the window, or 0 once no further block can be confirmed."""
         pipeline = self.pipeline
         count = pipeline.sent - pipeline.lac
         if not count:
@@ -156,17 +156,17 @@ class QuorumSegmentWriter:
 
     @property
     def wants_roll(self) -> bool:
-        """Whether the segment should be closed and go on elsewhere; not begun: whether it got worse."""
+        """Whether to roll. Before ``begin``, whether a replica has gone down since ``prepare``."""
         if not self._has_begun:
             return any(not p.is_up and p.index not in self._missing for p in self._pipes)
         return self._is_leaving
 
     def allocate(self, size_bytes: int) -> memoryview | None:
-        """The packer's own buffer serves: it is sent to all members as it is."""
+        """Return None, because the packer's own buffer can be sent to all replicas as it is."""
         return None
 
     def reserve(self, size_bytes: int) -> None:
-        """Raises: Overloaded: too few members have room on their disks."""
+        """Raise Overloaded if too few replicas have disk space."""
         full = [pipe for pipe in self._pipes if pipe.peer.pressure and pipe.peer.is_full()]
         if not full or self._ended is not None:
             return
@@ -179,10 +179,10 @@ class QuorumSegmentWriter:
             )
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
-        """Send the next block to all members (see the port)."""
+        """Send the next block to all replicas."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self._ended is not None:
-            future.set_exception(self._ended)  # it is not handed to any node
+            future.set_exception(self._ended)  # the block is not sent to any node
             return future
         header, size = block.header, len(block.buffer)
         now_ms = self._sent_ms = self._watch.now_ms()
@@ -197,7 +197,7 @@ class QuorumSegmentWriter:
         return future
 
     async def finish(self, end: End) -> None:
-        """Nothing was sent behind E, and nothing will be: no other writer has our epoch."""
+        """End the segment at E. No fence is needed, because no other writer has this epoch."""
         if self._ended is not None:
             raise self._ended
         assert self.pipeline.lac == self.pipeline.sent == end.block, "finish() comes after the last"
@@ -205,7 +205,7 @@ class QuorumSegmentWriter:
         await self._leave(Closed(f"{self._where()} is closed at seq {end.seq}"))
 
     async def abandon(self) -> None:
-        """Stop; blocks under way may still take effect."""
+        """Stop the writer. Blocks in flight may still take effect."""
         self._why = self._why or "the writer was abandoned before an answer came"
         await self._leave(NotWritten(f"{self._where()}: the writer was abandoned"))
 
@@ -216,7 +216,7 @@ class QuorumSegmentWriter:
         await cancel_and_wait(self._judging)
 
     def _let_go(self) -> None:
-        """Nothing more will be sent. Idempotent."""
+        """Stop sending and drop all kept blocks. Idempotent."""
         for pipe in self._pipes:
             pipe.stop()
         self._blocks.clear()
@@ -243,7 +243,7 @@ class QuorumSegmentWriter:
                     self._fail(effect)
 
     def _acknowledge(self, number: int) -> None:
-        """All blocks up to ``number`` are confirmed."""
+        """Complete the futures of all blocks up to ``number``, which are now confirmed."""
         for each in range(self._resolved + 1, number + 1):
             block = self._blocks[each]
             self._open_bytes -= len(block.buffer)
@@ -274,13 +274,15 @@ class QuorumSegmentWriter:
             future = self._blocks[number].future
             if not future.done():
                 future.set_exception(error)
-                future.exception()  # a writer that is being dropped need not look at each
+                # Mark the error as retrieved, because a writer that is being dropped may never
+                # await this future.
+                future.exception()
         self._let_go()
 
-    # --- judging ---
+    # --- resolving a refusal ---
 
     async def _judge(self, member: int) -> None:
-        """A member refuses us for good: what does the manifest say, read after that?"""
+        """Read the manifest after a replica's permanent refusal, to learn the segment's state."""
         backoff = Backoff(self._watch.runtime)
         while not self.pipeline.has_ended:
             try:
@@ -290,7 +292,8 @@ class QuorumSegmentWriter:
             except Closed:
                 self.end("the client was closed before its writer")
                 return
-            except WoodpeckerError as error:  # unreadable is unknown, never an answer
+            except WoodpeckerError as error:
+                # A failed read says nothing about the segment, so retry.
                 self._why = f"the manifest cannot be read: {error}"
                 await backoff.pause()
                 continue
@@ -312,13 +315,13 @@ class QuorumSegmentWriter:
         return Fate(state=None, mine=False)
 
     def _stop_lost(self) -> None:
-        """The rules have given a member up."""
+        """Stop sending to the replicas that the rules have given up."""
         for pipe in self._pipes:
             if pipe.index in self.pipeline.lost and not pipe.is_lost:
                 pipe.peer.trouble = "somebody ended the segment there"
                 self._part_from(pipe)
 
-    # --- members (``PipeOwner``) ---
+    # --- replicas (``PipeOwner``) ---
 
     def buffer(self, number: int) -> memoryview | None:
         block = self._blocks.get(number)
@@ -326,7 +329,7 @@ class QuorumSegmentWriter:
 
     def acknowledged(self, pipe: Pipe, number: int) -> None:
         if pipe.index in self.pipeline.lost:
-            return  # it may have forgotten it since
+            return  # a lost replica may have forgotten the block since (L24)
         self._advance(rules.Acked(member=pipe.index, number=number))
         if self.pipeline.lac >= self._first:
             self._release()
@@ -361,7 +364,7 @@ class QuorumSegmentWriter:
         return self._watch.runtime.random()
 
     def _release(self) -> None:
-        """Forget blocks that every member has that is not lost."""
+        """Drop the blocks that all remaining replicas have."""
         pipeline = self.pipeline
         until = pipeline.lac
         for index, acked in enumerate(pipeline.acked):
@@ -384,11 +387,11 @@ class QuorumSegmentWriter:
 
     @property
     def behind_bytes(self) -> int:
-        """Bytes of acknowledged blocks that are kept for members that lack them."""
+        """The bytes of acknowledged blocks that are kept for lagging replicas."""
         return self._behind_bytes
 
     def give_up_slowest(self) -> None:
-        """Keep no more blocks for the member that lacks most, unless it is needed for a quorum."""
+        """Give up the replica that lags most, unless it is needed for a quorum."""
         pipeline = self.pipeline
         slow = [pipe for pipe in self._pipes if pipe.index not in pipeline.lost]
         slow.sort(key=lambda pipe: pipeline.acked[pipe.index])
@@ -397,10 +400,10 @@ class QuorumSegmentWriter:
             if rules.can_confirm(without, pipeline.sent + 1):
                 self.lose(slow[0], has_forgotten=False)
 
-    # --- looked after (``watch.py``) ---
+    # --- called by ``watch.py`` ---
 
     def look(self, now_ms: float) -> None:
-        """Now and then while blocks are kept: is one overdue?"""
+        """Check for overdue blocks. Called periodically while any blocks are kept."""
         oldest = self._blocks.get(self.pipeline.lac + 1)
         if oldest is not None and now_ms - oldest.since_ms >= self._timeout_ms:
             missing = "; ".join(pipe.peer.why for pipe in self._pipes if not pipe.is_up)
@@ -412,7 +415,7 @@ class QuorumSegmentWriter:
             self.suspect()
 
     def bad_nodes(self, now_ms: float) -> frozenset[str]:
-        """Nodes that the next segment should do without."""
+        """Return the nodes that the next segment should avoid."""
         return frozenset(
             pipe.peer.member.node
             for pipe in self._pipes
@@ -420,7 +423,7 @@ class QuorumSegmentWriter:
         )
 
     def _is_late(self, pipe: Pipe, now_ms: float) -> bool:
-        """Whether a member has been away, or has left a block unanswered, for too long."""
+        """Whether a replica has been unreachable, or has left a block unanswered, for too long."""
         if pipe.is_lost:
             return False
         if pipe.peer.is_away(now_ms):
@@ -430,7 +433,7 @@ class QuorumSegmentWriter:
 
     @property
     def is_heavy(self) -> bool:
-        """Whether it should be sealed early: a member is short of room; when it has none, for any block."""
+        """Whether to seal early for a replica that is low on space, or at once if one is full."""
         if not self._is_pressed():
             return False
         is_full = any(pipe.peer.is_full() and not pipe.is_lost for pipe in self._pipes)
@@ -442,27 +445,30 @@ class QuorumSegmentWriter:
         return self._open_bytes > 0
 
     def leave(self) -> None:
-        """Have the segment closed and go on elsewhere."""
+        """Request a roll to a new segment."""
         if not self._is_leaving and self._ended is None:
             self._is_leaving = True
             if self.on_roll is not None:
                 self.on_roll()
 
     def end(self, why: str) -> None:
-        """Write nothing any more; the outcome of what is under way is unknown."""
+        """End the writer. The outcome of the blocks in flight is unknown."""
         self._why = why
         self._advance(rules.TimedOut())
 
     def tell(self, now_ms: float, pause_ms: float) -> bool:
-        """Tell the members the LAC unless blocks do; False: later."""
+        """Send the LAC to the replicas. Return False to postpone this after a recent block."""
         if now_ms - self._sent_ms < pause_ms:
-            return False  # where one block was just sent another follows soon, and carries it
+            return False  # another block will probably follow soon and carry the LAC
         for pipe in self._pipes:
             pipe.tell()
         return True
 
     def moved(self) -> asyncio.Future[None] | None:
-        """Done at the next confirmed block, or when the writer ends; None: it has. Not to be cancelled."""
+        """Return a future that completes at the next confirmed block or when the writer ends.
+
+        Returns None if the writer has already ended. The future is shared, so do not cancel it.
+        """
         if self._ended is not None:
             return None
         if self._moved is None:
