@@ -1,7 +1,4 @@
-"""One member of a streaming service: a coordinator, a node, or both, over one client of the log layer.
-
-What it is reached by, and what it reaches others by, is given to it.
-"""
+"""Assembles one member of a streaming service from its roles."""
 
 from __future__ import annotations
 
@@ -30,19 +27,20 @@ from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.services import Services
 
 FIRST_LOG = "stream.p0"
-COORDINATOR = "coordinator"  # proofs of those that are no node: they share a record
+# Members that are not nodes share one record for their store proofs, under this name.
+COORDINATOR = "coordinator"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roles:
-    """What a member is, and what it needs to know for that.
+    """The roles of a member, and their parameters.
 
     Attributes:
-        coordinator: whether it stands for coordinator.
-        node: its name as a node, for ever; "": it is none.
-        zone: of the node.
-        mode: of the logs of new pchannels; None: the store's default.
-        host, claim: of a member of a cluster, as for ``NodeSession.register``.
+        coordinator: whether the member is a candidate for coordinator.
+        node: its permanent name as a node, or "" if it is not a node.
+        zone: the zone of the node.
+        mode: the mode for the logs of new pchannels, or None for the default.
+        host, claim: passed to ``NodeSession.register`` for a member of a cluster.
     """
 
     coordinator: bool = False
@@ -54,15 +52,18 @@ class Roles:
 
 
 class Member:
-    """See the module. Serve ``services`` at ``address``, then ``start``. One event loop.
+    """Runs a coordinator, a node or both on one client of the log layer.
+
+    The caller provides the transports: it passes a dialer, serves ``services`` at ``address``, and
+    then calls ``start``. Use it on one event loop.
 
     Args:
-        client: open; closed by the caller, after ``stop``.
-        address: where others reach it.
-        keyring: secrets that its processes share.
+        client: an open client, which the caller closes after ``stop``.
+        address: the address at which others reach this member.
+        keyring: the secrets that the processes of the cluster share.
 
     Attributes:
-        guard: who may do what here; it knows once ``start`` has returned.
+        authorizer: checks permissions in this process. It has its rules once ``start`` returns.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class Member:
 
     @property
     def services(self) -> Services:
-        """What it answers."""
+        """The request handlers that a transport should serve for this member."""
         relay = None if self.node is None else self.node.relay
         assignment: AssignmentServer | None = self.coordinator or relay
         return Services(
@@ -141,7 +142,10 @@ class Member:
         return Proven(process=proof.process, token=proof.token)
 
     async def start(self) -> None:
-        """Take part. Raises: Unavailable, OutcomeUnknown: the metadata store is away; try again."""
+        """Load the access rules, register the node and start the coordinator.
+
+        Raises: Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
+        """
         await self._access.start(self.authorizer.follow)
         if self.node is not None:
             await self.node.register()
@@ -149,7 +153,10 @@ class Member:
             self.coordinator.start()
 
     async def stop(self) -> None:
-        """Leave in good order: nobody waits for this member then. Decisions end first."""
+        """Shut down cleanly, so that nobody has to wait for this member to time out.
+
+        The coordinator stops first, so that it makes no decisions during the shutdown.
+        """
         if self.coordinator is not None:
             await self.coordinator.stop()
         if self.node is not None:
@@ -160,7 +167,7 @@ class Member:
 
 
 class PchannelLogs:
-    """Makes the logs of pchannels."""
+    """Creates the logs of pchannels."""
 
     def __init__(self, client: Client, mode: str | None, append_timeout_ms: int) -> None:
         self._client = client
@@ -168,13 +175,13 @@ class PchannelLogs:
         self._options |= {"timestamps": "exact", "append_timeout_ms": append_timeout_ms}
 
     async def make(self, name: str) -> str:
-        """The id of the log, which is made if it is not there. Raises: WoodpeckerError."""
+        """Create the log unless it exists, and return its id. Raises: WoodpeckerError."""
         options = {**self._options, **await self._mode()}
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 
     async def _mode(self) -> dict[str, Any]:
-        """That of the first one, which `cluster mode` may have changed, unless a mode was given."""
+        """Return the first log's mode, which `cluster mode` can change, unless one was given."""
         if "mode" not in self._options:
             with contextlib.suppress(NotFound):
                 first = await self._client.open_log(FIRST_LOG)

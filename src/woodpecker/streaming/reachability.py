@@ -1,4 +1,4 @@
-"""Whom this process reaches, and whom others do. The rule is in ``core/reachability.py``."""
+"""Checks whether members are reachable. The rule that uses this is in ``core/reachability.py``."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Reach, Reached
 
 ANSWER_MS = 2_000
-WITNESSES = 100  # more are not asked
-# Whoever refuses for another reason is there.
+WITNESSES = 100  # the most members that are asked
+# A process that refuses with any other code has responded, so it is reachable.
 NOT_THERE = (
     ErrorCode.UNAVAILABLE,
     ErrorCode.UNKNOWN,
@@ -23,10 +23,13 @@ NOT_THERE = (
 
 
 class ReachabilityProbe:
-    """See the module. Any number of tasks.
+    """Probes an address, asks other members to probe it, and answers their probes.
+
+    Any number of tasks may use it at once.
 
     Args:
-        here: the address of this process. leads: whether it is the coordinator.
+        here: the address of this process.
+        leads: returns whether this process is the active coordinator.
     """
 
     def __init__(
@@ -42,7 +45,7 @@ class ReachabilityProbe:
         self._leads = leads
 
     async def reach(self, address: str) -> Reached:
-        """Whether somebody with our store answers there, and leads."""
+        """Return whether a process of our store responds at ``address``, and whether it leads."""
         try:
             async with asyncio.timeout(ANSWER_MS / 1000):
                 return await self._dialer.endpoint(address).call(Reach(), timeout_ms=ANSWER_MS)
@@ -54,10 +57,10 @@ class ReachabilityProbe:
     async def others_reach(
         self, address: str, members: Iterable[str] | None = None
     ) -> Sequence[bool | None]:
-        """What other members say; None: no word.
+        """Ask the other members whether they reach ``address``. None stands for no response.
 
         Args:
-            members: their addresses; None: those on record.
+            members: the addresses to ask. The default is all registered nodes that are up.
         """
         try:
             found = await self._on_record() if members is None else members
@@ -68,7 +71,11 @@ class ReachabilityProbe:
         return await asyncio.gather(*asked)
 
     async def answer(self, request: Reach) -> Reached:
-        """Raises: Refused: INVALID: the address is no member's."""
+        """Serve a ``Reach`` request, probing the address in it if there is one.
+
+        Raises: Refused: INVALID if the address is not that of a member, or UNAVAILABLE if the
+            records cannot be read.
+        """
         if request.address:
             try:
                 leader = (await self._records.load(COORDINATOR)).record
@@ -83,7 +90,8 @@ class ReachabilityProbe:
 
     async def _ask(self, member: str, address: str) -> bool | None:
         try:
-            async with asyncio.timeout(1.5 * ANSWER_MS / 1000):  # it waits for an answer itself
+            # Allow extra time, because the member waits for a response of its own.
+            async with asyncio.timeout(1.5 * ANSWER_MS / 1000):
                 endpoint = self._dialer.endpoint(member)
                 return (await endpoint.call(Reach(address=address))).is_there
         except (Refused, TimeoutError):

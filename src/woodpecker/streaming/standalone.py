@@ -1,12 +1,4 @@
-"""A whole streaming service in this process, over one store: no server, no port, no further package.
-
-    async with wp.connect("file:///dir") as store, Standalone(store) as service:
-        async with service.connect() as client:
-            channel = await client.create_channel("orders", exist_ok=True)
-
-One process at a time has the service of a store; who starts next goes on where it stopped. A cluster on the same
-store can follow later, and the other way round.
-"""
+"""A whole streaming service inside this process, which needs no server, port or extra package."""
 
 from __future__ import annotations
 
@@ -24,11 +16,11 @@ from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 
 NAME = "standalone"
 PCHANNELS = 4
-# It is alone, so nobody needs to be patient with it: after a crash it leads again within three seconds.
+# With a single process the timeouts can be short: it leads again within 3 s of a crash.
 SETTINGS = replace(
     DEFAULTS, pchannels=PCHANNELS, expected_nodes=1, beat_ms=1_000, session_ttl_ms=3_000
 )
-# Where each sign of life is a request that costs money.
+# For stores in which each heartbeat is a request that costs money.
 BUCKET_SETTINGS = replace(SETTINGS, beat_ms=10_000, session_ttl_ms=30_000)
 
 
@@ -38,11 +30,18 @@ def settings_for(store: Client) -> StreamSettings:
 
 
 class Standalone:
-    """See the module; use it in ``async with``.
+    """Runs a streaming service in this process, on one store. Use it in ``async with``.
+
+        async with wp.connect("file:///dir") as store, Standalone(store) as service:
+            async with service.connect() as client:
+                channel = await client.create_channel("orders", exist_ok=True)
+
+    Only one process at a time runs the service of a store, and the next one continues where it
+    stopped. A cluster can take the store over later, and the other way round.
 
     Args:
-        store: an open client, which stays the caller's.
-        mode: of the logs of new pchannels; None: the store's default.
+        store: an open client, which the caller closes.
+        mode: the mode for the logs of new pchannels, or None for the store's default.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:

@@ -1,7 +1,7 @@
-"""Record batches of Kafka's producers as our readers get them: one message for each record.
+"""Unpacks the record batches of Kafka producers for native readers, one message per record.
 
-Nobody looked inside when a batch was written. What cannot be unpacked comes as one message, marked so, for readers
-must get past it.
+The records in a batch are not validated when it is written. A batch that cannot be unpacked is
+delivered as one marked message, because readers must be able to get past it.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from woodpecker.streaming.frames import Data, Messages
 
 TYPE_HEADER = b"woodpecker.type"
 TIME = b"kafka.timestamp"  # create time, milliseconds since 1970
-TOMBSTONE = b"kafka.tombstone"  # there is no value, which is not the same as an empty one
-UNREADABLE = b"kafka.unreadable"  # why; the payload is the whole batch
+TOMBSTONE = b"kafka.tombstone"  # the value is null, as opposed to empty
+UNREADABLE = b"kafka.unreadable"  # holds the reason; the payload is the whole batch
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 def spread(data: Data) -> Data:
-    """What a node passed on as it lies in the log, with a message for each record."""
+    """Turn a frame that holds one packed batch into a frame with one message per record."""
     messages = unpacked(data.messages.payloads[0])
     count = len(messages)
     return replace(
@@ -37,7 +37,7 @@ def spread(data: Data) -> Data:
 
 
 def unpacked(batch: bytes | memoryview) -> Messages:
-    """Its messages, all in order."""
+    """Return the messages of a record batch, in order."""
     try:
         records = unpack(batch)
     except Corrupt as error:

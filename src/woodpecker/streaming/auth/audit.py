@@ -1,8 +1,7 @@
-"""The audit trail: who was refused what, and what was made, deleted, granted and moved.
+"""The audit log: who was refused what, and who created, deleted, granted or moved something.
 
-Each member writes a log of its own, for a log has one writer; ``woodpecker audit`` reads them together. Nothing is written
-before there are users. What happens is done whether it can be written or not: while the store is away, events wait
-in memory, and those beyond ``MOST`` are only counted.
+A log has only one writer, so each member writes its own, and ``woodpecker audit`` reads them
+together. Nothing is recorded while the service is open to everyone.
 """
 
 from __future__ import annotations
@@ -24,20 +23,27 @@ from woodpecker.streaming.core.events import Event, written
 
 PREFIX = "audit."
 KEPT_S = 90 * 24 * 3600
-MOST = 10_000  # events that wait
+MOST = 10_000  # events that may be queued
 CLOSE_S = 5.0
 
 _log = logging.getLogger("woodpecker.access")
 
 
 async def open_audit_log(client: Client, name: str) -> LogWriter:
-    """Take over the log of one who writes. Raises: WoodpeckerError."""
+    """Open the audit log of the writer ``name``, creating it or taking it over.
+
+    Raises: WoodpeckerError.
+    """
     log = await client.create_log(PREFIX + name, exist_ok=True, retention_age_s=KEPT_S)
     return await log.open_writer()
 
 
 class AuditLog:
-    """Of one member. One event loop; ``add`` never waits."""
+    """Writes the audit events of one member in the background. Use it on one event loop.
+
+    ``add`` never waits, so an operation takes place even if its event cannot be written. While the
+    store is unreachable, up to ``MOST`` events wait in memory, and further ones are only counted.
+    """
 
     def __init__(self, client: Client, runtime: Runtime, name: str) -> None:
         self._client = client
@@ -51,7 +57,10 @@ class AuditLog:
         self._is_closed = False
 
     def add(self, event: Event) -> None:
-        """It will be written; after ``close``, to the log of the process."""
+        """Queue an event. After ``close``, it goes to the log output of the process instead.
+
+        A refusal that repeats is recorded only now and then, with a count.
+        """
         if event.refused:
             count = self._seldom.add(event.host or event.who, event)
             if not count:
@@ -68,7 +77,7 @@ class AuditLog:
             self._task = self._runtime.spawn(self._write(), "write the audit trail")
 
     async def close(self) -> None:
-        """Write what waits, if the store answers soon."""
+        """Write the queued events, waiting at most ``CLOSE_S`` for them, and close the log."""
         if self._task is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_S):

@@ -1,8 +1,8 @@
-"""Who asks, and whether he may: one object for all ways into a process of the service.
+"""Authentication and authorization for every listener of a streaming process.
 
-What decides is ``core/access.py``; the rules lie in the store (``streaming/metadata/access.py``) and are read again every
-few seconds. While the store is away the last ones go on. Somebody is known by a proof in the headers of his call
-(``core/passes.py``), by SCRAM, by his key itself where nobody can listen, or by his certificate.
+The decisions are made in ``core/access.py``. The rules are kept in the metadata store
+(``streaming/metadata/access.py``) and reloaded every few seconds. While the store is unreachable,
+the rules that were last read stay in force.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ BEARER, BASIC = "Bearer ", "Basic "
 _OLD_PURPOSE = b"woodpecker.streaming.v1"
 _CLUSTER_SALT = b"woodpecker cluster"
 _KNOWN_GROUPS = 10_000
-_KNOWN_PASSWORDS = 1_000  # remembered, since each takes a millisecond to check
+_KNOWN_PASSWORDS = 1_000  # cached, because each takes a millisecond to check
 
 HOW_TO_SHOW = (
     "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file of what serves), or the key of "
@@ -62,11 +62,13 @@ HOW_TO_SHOW = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Principal:
-    """One who asks, and what he was known by: when that counts no longer, neither does he.
+    """The sender of a request, and the credential that proved their identity.
+
+    A principal stops being valid when that credential is revoked.
 
     Attributes:
-        host: where he is; "": not known.
-        is_inner: a process of the service, which has looked at who asks it.
+        host: the host that the request came from, or "" if it is unknown.
+        is_inner: whether this is a process of the service that has already checked its own caller.
     """
 
     who: Who = ANYBODY
@@ -78,19 +80,25 @@ class Principal:
 
 INSIDE = Principal(who=MEMBER, is_inner=True)
 PRINCIPAL: ContextVar[Principal] = ContextVar("principal")
-"""For whom something is done; transports set it for everything that a call begins.
+"""The principal of the current request. Transports set it for all work that a request starts.
 
 It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
 """
 
 
 class Authorizer:
-    """See the module. One event loop.
+    """Authenticates the callers of one process and checks their permissions.
+
+    A caller proves their identity with a request signature in the headers (``core/passes.py``), the
+    token of the cluster, SCRAM, a plain key on a private connection, or a client certificate. Use
+    it on one event loop.
 
     Attributes:
-        rules: as last read; None: they were never read, and nobody but members is let in.
-        on_event: takes what belongs in the audit trail.
-        topics: by vcid, the channel whose partition it is, or "", as far as visitors have looked that up.
+        rules: the rules as last read. None means that they were never read, and only members of the
+            cluster are admitted.
+        on_event: receives the events for the audit log.
+        topics: maps a vcid to the topic of which that channel is a partition, or to "". It holds
+            what ``ChannelAuthorizer`` has looked up so far.
     """
 
     def __init__(self, keyring: Keyring, runtime: Runtime, rules: Rules | None = None) -> None:
@@ -99,19 +107,18 @@ class Authorizer:
         self.topics: dict[int, str] = {}
         self._keyring = keyring
         self._runtime = runtime
-        self._members: dict[
-            bytes, tuple[StoredKey, str]
-        ] = {}  # by secret; and the token of older versions
+        # Maps each secret to its stored key and to the token that older versions send.
+        self._members: dict[bytes, tuple[StoredKey, str]] = {}
         self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
-        self._groups: dict[tuple[str, str], bool] = {}  # by who asks, and name
+        self._groups: dict[tuple[str, str], bool] = {}  # by principal and group name
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
 
-    # --- what changes ---
+    # --- changes of rules and secrets ---
 
     def follow(self, rules: Rules) -> None:
-        """These are the rules from now on."""
+        """Apply ``rules`` from now on, and notify the watchers if they have changed."""
         if rules == self.rules:
             return
         self.rules = rules
@@ -121,39 +128,48 @@ class Authorizer:
         self.tell()
 
     def tell(self) -> None:
-        """Rules or secrets have changed: everybody looks again at whom he serves."""
+        """Notify all watchers that rules or secrets have changed, so they recheck their clients."""
         for on_change in list(self._watchers.values()):
             on_change()
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_change`` whenever somebody may have lost a right. Returns: how to stop that."""
+        """Call ``on_change`` whenever somebody may have lost a permission.
+
+        Returns: a function that stops the notifications.
+        """
         self._watched += 1
         number = self._watched
         self._watchers[number] = on_change
         return lambda: self._watchers.pop(number, None) and None
 
     def note(self, what: str, name: str = "", *, principal: Principal, refused: str = "") -> None:
-        """Something for the audit trail: what ``caller`` did, or was refused. Nothing while all may do everything."""
+        """Record in the audit log what ``principal`` did or was refused.
+
+        Nothing is recorded while the service is open to everyone, or for an inner principal.
+        """
         if not self.is_open and not principal.is_inner:
             who = str(principal.who)
             self.on_event(
                 Event(who=who, what=what, name=name, host=principal.host, refused=refused)
             )
 
-    # --- whether he may ---
+    # --- authorization ---
 
     @property
     def is_open(self) -> bool:
-        """Whether whoever comes is let in, and may do everything."""
+        """Whether everyone is admitted and may do everything."""
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
     def refusal(
         self, right: Right, name: str, principal: Principal, topic: str = ""
     ) -> Refusal | None:
-        """Why ``caller`` may not do that to the channel ``name``; None: he may.
+        """Return why ``principal`` lacks ``right`` on the channel ``name``, or None if allowed.
 
-        ``topic``: the channel whose partition it is, by its record.
-        NOT_FOUND: as far as he may know there is no such channel. DENIED: he has no such right.
+        The code is NOT_FOUND if the principal may not know that the channel exists, DENIED if they
+        only lack this permission, and UNAVAILABLE if the rules were never read.
+
+        Args:
+            topic: the topic of which the channel is a partition, according to its record.
         """
         who = principal.who
         if who.is_member:
@@ -170,22 +186,25 @@ class Authorizer:
         return Refusal(kind=ErrorCode.DENIED, message=text)
 
     def check(self, right: Right, name: str = "", topic: str = "") -> None:
-        """Raises: Refused: as ``refusal`` says of who asks."""
+        """Raise ``Refused`` if ``refusal`` finds a reason to refuse the current principal."""
         refusal = self.refusal(right, name, PRINCIPAL.get(), topic)
         if refusal is not None:
             raise Refused(refusal)
 
     def sees(self, name: str, topic: str = "") -> bool:
-        """Whether who asks may know of the channel ``name``."""
+        """Return whether the current principal may know that the channel ``name`` exists."""
         refusal = self.refusal(Right.READ, name, PRINCIPAL.get(), topic)
         return refusal is None or refusal.kind is ErrorCode.DENIED
 
     def needs_topic(self, name: str, principal: Principal) -> bool:
-        """Whether ``refusal`` has to be told whose partition ``name`` is, which takes a look at its record."""
+        """Return whether ``refusal`` needs the topic of ``name``, which costs a record lookup."""
         return self.rules is not None and depends_on_topic(self.rules, principal.who, name)
 
     def group_refusal(self, group: str, principal: Principal) -> Refusal | None:
-        """Why ``caller`` may not use a group of Kafka's consumers; None: he may. Cheap: asked for each beat."""
+        """Return why ``principal`` may not use a Kafka consumer group, or None if they may.
+
+        The decision is cached, because it is needed for every heartbeat.
+        """
         who = principal.who
         if self.rules is None:
             return None if who.is_member else unread()
@@ -200,7 +219,7 @@ class Authorizer:
         return Refusal(kind=ErrorCode.DENIED, message=text)
 
     def is_current(self, principal: Principal) -> bool:
-        """Whether what he was known by still counts."""
+        """Return whether the credential that authenticated ``principal`` is still valid."""
         who, rules = principal.who, self.rules
         if rules is None or principal is INSIDE:
             return True
@@ -213,18 +232,19 @@ class Authorizer:
             return user.certificate == principal.certificate
         return any(principal.key in (key.sha256.stored, key.sha512.stored) for key in user.keys)
 
-    # --- who it is ---
+    # --- authentication ---
 
     def admit(
         self, shown: str, path: str, *, names: Sequence[str] = (), is_private: bool = False
     ) -> Principal:
-        """Who makes a call.
+        """Authenticate a request and return its principal.
 
         Args:
-            shown: the header ``authorization``; "": there is none.
-            names: common names in his certificate.
-            is_private: nobody can listen.
-        Raises: Refused: DENIED; UNAVAILABLE: the rules were never read.
+            shown: the value of the ``authorization`` header, or "" if there is none.
+            names: the common names in the client's certificate.
+            is_private: whether the connection is safe from eavesdropping.
+
+        Raises: Refused: DENIED, or UNAVAILABLE if the rules were never read.
         """
         if shown.startswith(passes.SCHEME):
             found, why = self._by_proof(shown, path)
@@ -267,7 +287,7 @@ class Authorizer:
         return Principal(who=Who(user=found.user), key=key.stored), ""
 
     def _by_token(self, token: str) -> Principal | None:
-        """As clients of 73890b9 do, and those in other languages."""
+        """Check a bearer token, as sent by clients of 73890b9 and clients in other languages."""
         for key, known in self._secrets():
             if hmac.compare_digest(token.encode(), known.encode()):
                 return Principal(who=MEMBER, key=key.stored)
@@ -292,10 +312,13 @@ class Authorizer:
                 return Principal(who=who, certificate=name)
         return None
 
-    # --- for protocols with a login of their own ---
+    # --- protocols with their own login ---
 
     def plain(self, name: str, key: str) -> Principal:
-        """Who shows his key itself: only where nobody can listen. Raises: Refused: DENIED."""
+        """Authenticate a user by a plain key. Use this only on private connections.
+
+        Raises: Refused: DENIED.
+        """
         remembered = hashlib.sha256(f"{name}\n{key}".encode()).digest()
         if remembered in self._passwords:
             return self._passwords[remembered]
@@ -311,7 +334,10 @@ class Authorizer:
         raise _denied(name)
 
     def scram(self, mechanism: str, first: str) -> ScramLogin:
-        """Answer a client's first message of SCRAM. Raises: Refused: DENIED: it is none."""
+        """Begin a SCRAM login with the client's first message.
+
+        Raises: Refused: DENIED if the message is malformed.
+        """
         try:
             start = begin(first)
         except ScramError as error:
@@ -320,14 +346,14 @@ class Authorizer:
             asked = challenge(start, _CLUSTER_SALT, self._runtime.token())
             return ScramLogin(authorizer=self, asked=asked, hash_name=HASHES[mechanism])
         user = self._user(start.user)
-        # one who is not there is answered likewise, so that nobody learns who is
+        # An unknown user gets a salt too, so that the response does not reveal who exists.
         salt = hashlib.sha256(self._secret_salt + start.user.encode()).digest()[: passes.SALT_BYTES]
         salt = user.salt if user is not None and user.keys else salt
         asked = challenge(start, salt, self._runtime.token())
         return ScramLogin(authorizer=self, asked=asked, hash_name=HASHES[mechanism])
 
     def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Principal]]:
-        """Each key that is valid for a SCRAM login as ``name``, and the caller that it stands for."""
+        """Yield each key that is valid for a SCRAM login as ``name``, with its principal."""
         first, _, acting_as = name.partition(":")
         if first != CLUSTER_USER:
             user = self._user(name)
@@ -345,7 +371,7 @@ class Authorizer:
                 yield stored, Principal(who=Who(user=user.name), key=user.keys[0].sha256.stored)
 
     def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
-        """Remembered, so that strangers who try to log in cannot keep the event loop busy."""
+        """Derive and cache a secret's SCRAM key, so that login attempts cannot stall the loop."""
         if (secret, hash_name) not in self._scram_secrets:
             valid = self._keyring.all
             known = {key: one for key, one in self._scram_secrets.items() if key[0] in valid}
@@ -375,7 +401,7 @@ class Authorizer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScramLogin:
-    """A login by SCRAM that has begun. ``text``: what to answer first."""
+    """A SCRAM login in progress. Send ``text``, then pass the client's response to ``finish``."""
 
     authorizer: Authorizer
     asked: Challenge
@@ -387,7 +413,10 @@ class ScramLogin:
         return self.asked.text
 
     def finish(self, final: str) -> tuple[Principal, str]:
-        """Who it is, and the server's last message. Raises: Refused: DENIED."""
+        """Verify the client's final message. Return the principal and the server's final message.
+
+        Raises: Refused: DENIED.
+        """
         name = self.asked.start.user
         for stored, principal in self.authorizer.scram_keys(name, self.hash_name):
             try:
@@ -399,17 +428,21 @@ class ScramLogin:
 
 
 def token_of(secret: bytes) -> str:
-    """What clients of 73890b9 show, and those in other languages."""
+    """Return the bearer token that clients of 73890b9 and clients in other languages send."""
     return hmac.new(secret, _OLD_PURPOSE, hashlib.sha256).hexdigest()
 
 
 def passes_of(keyring: Keyring) -> list[RequestSignature]:
-    """What one who knows the secrets proves it with."""
+    """Return the request signatures with which a holder of these secrets authenticates."""
     return [passes.member_pass(secret) for secret in keyring.all]
 
 
 def _advice(who: Who, right: Right, name: str) -> str:
-    """How to get a missing permission. The name comes from a client, and an administrator may paste the command."""
+    """Return advice on how to get a missing permission.
+
+    The name is validated and quoted, because it comes from a client and an administrator may paste
+    the command into a shell.
+    """
     words = ["woodpecker", "user", "grant", who.user or "USER", right]
     if name:
         try:
@@ -430,6 +463,6 @@ def _denied(name: str) -> Refused:
 
 
 def unread() -> Refusal:
-    """For everybody but members, until the rules were read."""
+    """Return the refusal that everyone but members gets until the rules have been read."""
     text = "this process has not read yet who may do what; nothing was done"
     return Refusal(kind=ErrorCode.UNAVAILABLE, message=text)

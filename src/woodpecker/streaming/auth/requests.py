@@ -1,7 +1,8 @@
-"""What a caller may ask of the service as a whole: requests that name channels, and those of operators.
+"""Authorizes the requests that name channels, and the requests of operators.
 
-Whatever a process answers passes here first. Requests about one pchannel name channels by number: the node that
-serves it judges those (``node/channel_authorizer.py``).
+Every unary request that a process serves passes through here first. Requests about one pchannel
+identify channels by number, so the node that serves the pchannel authorizes those
+(``node/channel_authorizer.py``).
 """
 
 from __future__ import annotations
@@ -32,9 +33,13 @@ _OF_OPERATORS = (
 )
 
 
-_NAMES = ("name", "node", "pchannel")  # what a request is about
+_NAMES = ("name", "node", "pchannel")  # the fields that name the subject of a request
 JUDGED_THERE = (*HANDLER_REQUESTS, requests.Prove)
-"""By the node that they are about (``node/channel_authorizer.py``), or by nobody: who has the same store may know."""
+"""Requests that are not authorized here.
+
+The node that serves them does it (``node/channel_authorizer.py``). ``Prove`` needs no permission,
+because anyone with access to the same store may know its result.
+"""
 
 
 ACTS: dict[type[Request[Any]], str] = {
@@ -48,13 +53,16 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.AddPchannels: "add pchannels",
     requests.ResumeBroadcast: "resume broadcast",
 }
-"""What the audit trail tells of when it was done."""
+"""The requests that the audit log records when they succeed, and the words that it uses."""
 
 
 async def ask_as(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
 ) -> Any:  # noqa: ANN401
-    """The reply as ``caller`` may have it. Raises: Refused: DENIED, NOT_FOUND, UNAVAILABLE; what ``ask`` raises."""
+    """Authorize and run a request, and return the part of the response that ``principal`` may see.
+
+    Raises: Refused: DENIED, NOT_FOUND or UNAVAILABLE; and whatever ``ask`` raises.
+    """
     if authorizer.rules is None and not principal.who.is_member:
         raise Refused(unread())
     kind = type(request)
@@ -77,7 +85,8 @@ async def ask_as(
 async def _ask_as(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
 ) -> Any:  # noqa: ANN401
-    if principal.who.is_member or authorizer.is_open:  # as before there were users
+    # These callers may do everything.
+    if principal.who.is_member or authorizer.is_open:
         return await ask(request)
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
@@ -98,30 +107,31 @@ async def _ask_as(
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
         case requests.AppendControl(kind="vc-trim"):
-            pass  # judged there, too
+            # The node authorizes this one too.
+            pass
         case _ if type(request) not in JUDGED_THERE:
             raise members_only()
     return await ask(request)
 
 
 def members_only() -> Refused:
-    """What processes of the service say to one another."""
+    """Return the error for a request that only processes of the cluster may send."""
     text = "only processes of this cluster may ask that: they know its secret"
     return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 def own_name(principal: Principal, name: str) -> str:
-    """What a user calls ``name`` lies among his own: two users never meet at one."""
+    """Prefix ``name`` with the user's name, so that the names of two users never collide."""
     return f"{principal.who.user}:{name}" if principal.who.user else name
 
 
 def told_name(principal: Principal, name: str) -> str:
-    """The other way round."""
+    """Remove the prefix that ``own_name`` added."""
     return name.removeprefix(f"{principal.who.user}:") if principal.who.user else name
 
 
 async def _check_count(authorizer: Authorizer, request: requests.CreateChannel, ask: Ask) -> None:
-    """Raises: Refused: a quota allows no more channels."""
+    """Raise ``Refused`` if a quota allows no more channels."""
     limits = [] if authorizer.rules is None else limited(authorizer.rules, request.name)
     if not limits or (await ask(requests.Locate(names=(request.name,)))).channels:
         return
@@ -133,7 +143,7 @@ async def _check_count(authorizer: Authorizer, request: requests.CreateChannel, 
 
 
 async def _check(authorizer: Authorizer, right: Right, name: str, ask: Ask) -> None:
-    """As ``Authorizer.check``, for a name that may be that of a partition."""
+    """Call ``Authorizer.check``, after looking up the topic if ``name`` may be a partition."""
     topic = ""
     if authorizer.needs_topic(name, PRINCIPAL.get()):
         found = await ask(requests.Locate(names=(name,)))
@@ -147,7 +157,8 @@ async def _create(
     refusal = authorizer.refusal(Right.MANAGE, request.name, PRINCIPAL.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
-    if request.exist_ok:  # opens what is there
+    # Opening an existing channel does not need the permission to manage it.
+    if request.exist_ok:
         found = await ask(requests.Locate(names=(request.name,)))
         if seen := _seen(authorizer, found.channels):
             return seen[0]
@@ -158,8 +169,9 @@ async def _create(
 async def _list(
     authorizer: Authorizer, principal: Principal, request: requests.ListChannels, ask: Ask
 ) -> requests.Channels:
-    """Page by page through the names that he may know of: others are not even read."""
-    assert authorizer.rules is not None  # or he was refused
+    """List one page of channels, reading only the name prefixes that the principal may see."""
+    # Without rules, ``ask_as`` has already refused the request.
+    assert authorizer.rules is not None
     found: list[requests.Channel] = []
     for names in patterns_seen(authorizer.rules, principal.who):
         begin = names.removesuffix("*")
@@ -185,7 +197,7 @@ def _seen(authorizer: Authorizer, channels: Sequence[requests.Channel]) -> list[
 async def _of_own_broadcast(
     principal: Principal, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
 ) -> requests.BroadcastInfo:
-    """Keys and resources of two users are never the same."""
+    """Run a broadcast request with its key and resources in the user's own namespace."""
     own: Request[Any] = replace(request, key=own_name(principal, request.key))
     if isinstance(own, requests.Broadcast):
         own = replace(own, resources=tuple(own_name(principal, name) for name in own.resources))

@@ -1,4 +1,4 @@
-"""The client for operators, which asks what users of channels have no need to ask."""
+"""The client for operators, which sends the requests that users of channels do not need."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class AdminClient:
 
     @property
     def routing(self) -> Routing:
-        """Whom it asks, and what keeps them from an answer."""
+        """The routing state, which knows the addresses in use and why they do not respond."""
         return self._env.routing
 
     async def close(self) -> None:
@@ -46,11 +46,11 @@ class AdminClient:
         return await ask_coordinator(self._env, request, what, changes=changes)
 
     async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
-        """Ask whoever owns a pchannel. Raises: as ``client.calls.ask_owner``."""
+        """Ask the leader of a pchannel. Raises: as ``client.calls.ask_owner``."""
         return await ask_owner(self._env, pchannel, request, what)
 
     async def channel(self, name: str) -> Channel:
-        """What is known of a channel. Raises: NotFound."""
+        """Return the description of a channel. Raises: NotFound."""
         found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
         for info in found.channels:
             if info.name == name:

@@ -1,4 +1,4 @@
-"""Back-pressure of one producer: its queue is bounded in bytes, and nobody overtakes those who wait."""
+"""Back-pressure for one producer, whose queue is limited in bytes."""
 
 from __future__ import annotations
 
@@ -7,33 +7,36 @@ from collections import deque
 
 
 class ByteSemaphore:
-    """Bytes that may be queued; one item is always admitted when there is nothing else."""
+    """A semaphore that counts bytes, and admits its waiters in order of arrival.
+
+    When no bytes are taken, it admits an item of any size.
+    """
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.taken_bytes = 0
-        self._refused_bytes = 0  # largest item refused since somebody waited until it is ready
+        self._refused_bytes = 0  # the largest item refused since the last call of ``ready``
         self._line: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def take(self, size_bytes: int) -> bool:
-        """Take room now, if there is any and nobody waits for it."""
+        """Acquire the bytes without waiting. Return False if they do not fit or others wait."""
         if self._line or not self._has(size_bytes):
             return False
         self.taken_bytes += size_bytes
         return True
 
     def refuse(self, size_bytes: int) -> None:
-        """Somebody was sent away with so much; ``ready`` waits for room for it."""
+        """Note that an item of this size was refused, so that ``ready`` waits until it fits."""
         self._refused_bytes = max(self._refused_bytes, size_bytes)
 
     async def ready(self) -> None:
-        """Wait until what was refused would be taken."""
+        """Wait until the largest refused item would fit."""
         size_bytes, self._refused_bytes = self._refused_bytes, 0
         await self.enter(size_bytes)
         self.leave(size_bytes)
 
     async def enter(self, size_bytes: int) -> None:
-        """Take room, when there is; first come, first served. Cancellation: none is taken."""
+        """Acquire the bytes, waiting in line if needed. Cancellation: nothing is acquired."""
         if self.take(size_bytes):
             return
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -50,12 +53,12 @@ class ByteSemaphore:
             raise
 
     def leave(self, size_bytes: int) -> None:
-        """Give room back."""
+        """Release the bytes."""
         self.taken_bytes -= size_bytes
         self._let_in()
 
     def open_up(self) -> None:
-        """Nothing is taken any more: let everybody go, to be refused."""
+        """Admit all waiters when the producer has ended, so that they can get its error."""
         while self._line:
             self._admit()
 
@@ -69,5 +72,6 @@ class ByteSemaphore:
     def _admit(self) -> None:
         size_bytes, turn = self._line.popleft()
         self.taken_bytes += size_bytes
-        if not turn.done():  # else it was cancelled just now, and gives the room back itself
+        # A waiter that has just been cancelled releases the bytes itself.
+        if not turn.done():
             turn.set_result(None)

@@ -1,8 +1,4 @@
-"""The consumers of one pchannel: one Consume stream to its owner, shared by all of them.
-
-Each consumer knows its own next position. After a cut, a ``Moved`` or a newer owner in the map it subscribes
-again there: no gap and no repeat. The stream is always read; credit alone bounds what comes.
-"""
+"""The client's Consume stream to the leader of one pchannel."""
 
 from __future__ import annotations
 
@@ -41,7 +37,12 @@ from woodpecker.streaming.ports import Stream
 
 
 class ConsumeLane:
-    """Receives for all consumers of one pchannel in this client."""
+    """Receives for all of this client's consumers of one pchannel, on one shared stream.
+
+    Each consumer knows its next position. After a broken stream, a ``Moved`` frame or a newer
+    leader in the map, it subscribes again at that position, so there is no gap and no repeat. The
+    stream is read continuously, and only credit limits how much arrives.
+    """
 
     def __init__(self, env: Environment, pchannel: str) -> None:
         self._env = env
@@ -49,8 +50,8 @@ class ConsumeLane:
         self._route = Route(env.routing, env.runtime, pchannel)
         self._consumers: dict[int, Consumer] = {}
         self._numbers = count(1)
-        self._dirty: dict[int, None] = {}  # consumers with something to say to the owner
-        self._gone: dict[int, None] = {}  # consumers to take off the stream
+        self._dirty: dict[int, None] = {}  # consumers that may have a frame to send
+        self._gone: dict[int, None] = {}  # consumers to unsubscribe
         self._asks_progress = False
         self._wakeup = Wakeup()
         self._is_on = False
@@ -58,14 +59,14 @@ class ConsumeLane:
 
     @property
     def reason(self) -> str:
-        """What keeps it from its owner."""
+        """Why the leader cannot be reached, for error messages."""
         met = self._route.refusal
         return "nobody owns it as far as is known" if met is None else met.message
 
-    # --- consumers come and go ---
+    # --- opening and closing consumers ---
 
     def open(self, asked: Asked, credit_bytes: int | None) -> Consumer:
-        """One more consumer."""
+        """Add a consumer. The first one starts the stream."""
         settings = self._env.settings
         others = self._consumers.values()
         window = share_of(
@@ -83,7 +84,7 @@ class ConsumeLane:
         return consumer
 
     def leave(self, consumer: Consumer) -> None:
-        """It is not read any more. The last one ends the stream. Idempotent."""
+        """Remove a consumer if it is still there. Removing the last one ends the stream."""
         if self._consumers.pop(consumer.number, None) is None:
             return
         self._dirty.pop(consumer.number, None)
@@ -95,24 +96,24 @@ class ConsumeLane:
             self._task = None
 
     async def close(self) -> None:
-        """The client is closed."""
+        """End all consumers and the stream, because the client is closing."""
         for consumer in self._consumers.values():
             consumer.end(errors.Closed("this client was closed: connect again"))
         task, self._task = self._task, None
         await cancel_and_wait(task)
 
     def wake(self, consumer: Consumer) -> None:
-        """It may have credit to give, or have to subscribe."""
+        """Notify the sender that this consumer may have to grant credit or to subscribe."""
         if consumer.number in self._consumers:
             self._dirty[consumer.number] = None
             self._wakeup.wake()
 
     def ask_progress(self) -> None:
-        """Have the owner say at once how far it is."""
+        """Ask the leader to report its progress at once."""
         self._asks_progress = True
         self._wakeup.wake()
 
-    # --- one stream after another ---
+    # --- the stream to the current leader ---
 
     async def _follow(self) -> None:
         await follow_owner(self._env, self._route, lambda at: at.consume(), self._talk)
@@ -150,10 +151,11 @@ class ConsumeLane:
             try:
                 await stream.send(frame)
             except Refused:
-                return  # whoever receives finds out as well
+                # The receiving task notices the failure too.
+                return
 
     def _next_frame(self) -> tuple[ConsumeUp | None, float | None]:
-        """What to send now; if nothing, after which time to look again."""
+        """Return the next frame to send, or None and the delay after which to check again."""
         for number in self._gone:
             del self._gone[number]
             return Unsubscribe(consumer=number), None
@@ -213,9 +215,12 @@ class ConsumeLane:
         return consumer if consumer is not None and consumer.is_on else None
 
     def _on_refused(self, consumer: Consumer, refusal: Refusal, entry: MapEntry) -> None:
-        """Only this one has ended. If the owner has gone, the map or the end of the stream tells all."""
+        """End this one consumer, or schedule it to subscribe again.
+
+        If the leader is gone, the other consumers learn that from the map or the end of the stream.
+        """
         consumer.is_on = False
-        # His old place may count still.
+        # After a reconnect, the quota may still count this consumer's previous subscription.
         is_back = refusal.reason == QUOTA and consumer.next is not None
         if refusal.kind not in HANDLED and not is_back:
             consumer.end(as_error(refusal, "consuming"))

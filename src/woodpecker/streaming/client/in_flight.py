@@ -1,16 +1,20 @@
-"""What one producer session has on its way: which batch goes next, what an answer means. Pure.
+"""The pure rules of one producer session: which batch goes next, and what a response means.
 
-Drafts wait until they are cut into batches; a batch has a sequence and is in flight until it is answered.
+Drafts wait in a queue until they are sent as batches. A batch has a sequence number, and is in
+flight until it gets a response.
 
-- [C1] A batch goes out only if all before it are out: after a break everything unanswered goes again, the oldest
-  first, before anything new.
-- [C2] What was out when its stream ended *was cut*, and stays unknown whatever a later sending is refused with. Only its
-  session's answer to a repeat settles it. (The repeat may be refused for its epoch while the first one was written.)
-  One exception: ``ABORTED`` rests on a record in the log, so no sending of the batch is ever seen.
-- [C3] A batch that is given up leaves a hole, and the node refuses all behind it (GAP). They get the numbers that
-  are free once each of them is answered, and only if none of them was cut. (What lies in an owner's buffers under
-  its old number would be written twice.) Otherwise the session is left.
-- A transaction that has lost a batch loses all the later ones but its abort: no part of it is ever committed.
+- [C1] A batch is sent only after all earlier ones. After a stream breaks, every unanswered batch is
+  sent again, oldest first, before any new one.
+- [C2] A batch that was unanswered when its stream ended *was cut*. Its outcome stays unknown even
+  if a later attempt is refused, because a repeat may be refused for its epoch although the first
+  attempt was written. Only its session's response to a repeat settles it. The one exception is
+  ``ABORTED``: it rests on a record in the log, so no attempt of the batch is ever visible.
+- [C3] Dropping a batch leaves a hole in the sequence numbers, and the node refuses all later
+  batches with GAP. They are renumbered once each has its response, and only if none of them was
+  cut, because a copy that a leader still buffers under the old number would be written twice.
+  Otherwise the session is abandoned.
+- A transaction that has lost a batch loses all its later batches except the abort, so that no part
+  of it is ever committed.
 """
 
 from __future__ import annotations
@@ -34,7 +38,10 @@ NO_TXN = -1
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Draft:
-    """What goes in one batch. ``waiters`` are its owner's, as is ``size_bytes`` of the queue."""
+    """The messages and flags of one batch, and its state on the way to the leader.
+
+    The session manages ``waiters``, and charges ``size_bytes`` to the producer's queue.
+    """
 
     messages: list[Item]
     size_bytes: int
@@ -47,16 +54,15 @@ class Draft:
     join: bool = False
     ephemeral: bool = False
     keep_alive_ms: int = 0
-    is_open: bool = False  # takes more messages
+    is_open: bool = False  # accepts more messages
     sequence: int = -1
-    is_out: bool = False  # sent on the present stream, not answered
-    was_cut: bool = (
-        False  # was out when a stream ended, or its owner does not know: its outcome is unknown
-    )
-    refusal: Refusal | None = None  # what its last sending met
+    is_out: bool = False  # sent on the current stream and not answered yet
+    # The outcome is unknown: the stream ended before the response, or the leader could not tell.
+    was_cut: bool = False
+    refusal: Refusal | None = None  # the last refusal that it received
 
     def takes(self, other: Draft) -> bool:
-        """Whether ``other`` may join this batch."""
+        """Return whether ``other`` can be merged into this draft."""
         return (
             self.is_open
             and self.txn == other.txn
@@ -67,7 +73,7 @@ class Draft:
         )
 
     def add(self, other: Draft) -> None:
-        """Let ``other`` join; it ``takes`` it."""
+        """Merge ``other`` into this draft. The caller has checked ``takes``."""
         self.messages += other.messages
         self.waiters += other.waiters
         self.size_bytes += other.size_bytes
@@ -75,7 +81,7 @@ class Draft:
         self.is_open = other.is_open and self.size_bytes < CUT_BYTES
 
     def frame(self, session: int, vcid: int, grant_tick: int) -> Batch:
-        """As it is sent."""
+        """Return the frame in which this draft is sent."""
         return Batch(
             session=session,
             sequence=self.sequence,
@@ -95,15 +101,19 @@ class Draft:
 class Verdict(Enum):
     """What becomes of a batch and its session after a refusal."""
 
-    AGAIN = auto()  # to the same owner, when it is time
-    REROUTE = auto()  # to the owner that a newer map names
-    DROP = auto()  # this batch is given up, the session goes on
-    RENEW = auto()  # the session is forgotten, and nothing of it can be in the log: take a new one
-    END = auto()  # the session is over
+    AGAIN = auto()  # send it to the same leader again after a pause
+    REROUTE = auto()  # send it to the leader that a newer map names
+    DROP = auto()  # drop this batch and continue the session
+    RENEW = auto()  # start a new session; no pending batch of this one can be in the log
+    END = auto()  # end the session
 
 
 def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
-    """What a refusal of ``draft`` means. ``may_renew``: an anonymous session of which nothing was cut."""
+    """Decide what follows from a refusal of ``draft``.
+
+    Args:
+        may_renew: whether the session is anonymous and none of its batches was cut.
+    """
     match refusal.kind:
         case kind if kind in ROUTING:
             return Verdict.REROUTE
@@ -111,7 +121,7 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
             return Verdict.AGAIN
         case ErrorCode.EXPIRED if may_renew:
             return Verdict.RENEW
-    # No part of the transaction is ever seen, whatever was written.
+    # No part of an aborted transaction is ever visible, whatever was written.
     if refusal.kind is ErrorCode.ABORTED:
         return Verdict.DROP
     if draft.was_cut:
@@ -127,23 +137,23 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
 
 
 class InFlightWindow:
-    """The drafts of one session, in order."""
+    """Keeps the drafts of one session in order, from queueing until their outcome is known."""
 
     def __init__(self) -> None:
         self.waiting: deque[Draft] = deque()
-        self.flying: deque[Draft] = deque()  # with sequences that follow one another
-        self.ephemerals: deque[Draft] = deque()  # out, answered in order
-        self.expected = 0  # sequence of the next one to be acknowledged
-        self.is_forgotten = False  # a new session has to be taken, when nothing is out
+        self.flying: deque[Draft] = deque()  # numbered and not acknowledged yet
+        self.ephemerals: deque[Draft] = deque()  # sent; their responses come in order
+        self.expected = 0  # the next sequence number to be acknowledged
+        self.is_forgotten = False  # start a new session once all responses are in
         self._next = 0
-        self._hole_at: int | None = None  # the lowest number that was given up
+        self._hole_at: int | None = None  # the lowest sequence number that was dropped
         self._broken: set[int] = set()  # transactions that lost a batch
         self._paused_until_ms = 0.0
 
-    # --- in ---
+    # --- queueing ---
 
     def put(self, draft: Draft) -> Draft:
-        """Take a draft, behind all others. Returns: the one that it is now, or is now part of."""
+        """Queue a draft behind all others. Return it, or the draft into which it was merged."""
         if self.waiting and self.waiting[-1].takes(draft):
             self.waiting[-1].add(draft)
         else:
@@ -151,7 +161,7 @@ class InFlightWindow:
         return self.waiting[-1]
 
     def open_for(self, size_bytes: int) -> Draft | None:
-        """The last draft, if it takes a plain message of that size and stays open."""
+        """Return the last draft if a plain message of that size fits without closing it."""
         if not self.waiting:
             return None
         tail = self.waiting[-1]
@@ -160,7 +170,7 @@ class InFlightWindow:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is on its way."""
+        """Whether no draft is queued or in flight."""
         return not (self.waiting or self.flying or self.ephemerals)
 
     @property
@@ -170,22 +180,24 @@ class InFlightWindow:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether each batch that was sent is answered."""
+        """Whether every numbered batch that was sent has received its response."""
         return not any(draft.is_out for draft in self.flying)
 
     @property
     def is_stuck(self) -> bool:
-        """Whether a batch behind the hole was cut: it may still come to its owner under its old number.
+        """Whether a batch after the hole was cut, so that the hole cannot be closed (C3).
 
-        With another number it could then be written twice, so the hole cannot be closed.
+        That batch may still reach the leader under its old number. With a new number it could be
+        written twice.
         """
         at = self._hole_at
         return at is not None and any(d.was_cut and d.sequence > at for d in self.flying)
 
     def leave_hole(self, *, may_renew: bool) -> bool:
-        """Give the session up: what is behind the hole was never written in it, and never will be.
+        """Abandon a stuck session. The batches after the hole can never be written in it.
 
-        Returns: whether to take a new session for it, if ``may_renew``; else this one is over.
+        Returns: True if a new session should send them, which needs ``may_renew`` and no cut batch
+            before the hole. False if the producer must end.
         """
         at = self._hole_at
         assert at is not None
@@ -195,22 +207,22 @@ class InFlightWindow:
         return self.is_forgotten
 
     def begin(self, next_sequence: int) -> None:
-        """A new session: all unanswered batches belong to it from now on."""
+        """Start a new session, and renumber all unacknowledged batches for it."""
         assert self.is_quiet
         self.expected = next_sequence
         self.is_forgotten = False
         self._renumber()
 
     def drafts(self) -> Iterator[Draft]:
-        """All that is on its way, oldest first, ephemerals that are out before."""
+        """Yield the ephemerals that were sent, and then all other drafts, oldest first."""
         yield from self.ephemerals
         yield from self.flying
         yield from self.waiting
 
-    # --- out ---
+    # --- sending ---
 
     def next_draft(self, now_ms: float) -> Draft | None:
-        """What to send next, or None. It counts as sent by ``sent``; until then it may stay here."""
+        """Return the draft to send next, or None. It stays here until ``sent`` is called."""
         if self.is_forgotten or (self._hole_at is not None and not self._close_hole()):
             return None
         for draft in self.flying:
@@ -225,7 +237,7 @@ class InFlightWindow:
         return head if is_closed or not (self.flying or self.ephemerals) else None
 
     def sent(self, draft: Draft) -> None:
-        """It goes out now."""
+        """Mark the draft as sent, and give it a sequence number if it needs one."""
         if draft.sequence < 0:
             self.waiting.popleft()
             draft.is_open = False
@@ -238,13 +250,13 @@ class InFlightWindow:
         draft.is_out = True
 
     def paused_ms(self, now_ms: float) -> float:
-        """How long the owner wants to be left alone; 0: it does not."""
+        """Return how much longer sending must pause after a refusal, or 0."""
         return max(0.0, self._paused_until_ms - now_ms)
 
-    # --- answers ---
+    # --- responses ---
 
     def on_ack(self, sequence: int) -> Draft | None:
-        """The batch that is durable, or None: it was known already, or is not the next one."""
+        """Return the batch that is now durable, or None for a duplicate or out-of-order ack."""
         if sequence < 0:
             return self.ephemerals.popleft() if self.ephemerals else None
         draft = next((d for d in self.flying if d.is_out and d.sequence == sequence), None)
@@ -252,8 +264,8 @@ class InFlightWindow:
             return None
         draft.is_out = False
         if draft is not self.flying[0]:
-            # a sending on an old stream was written after the newer one was refused: both are in the log, and
-            # told again in their order
+            # An earlier batch was written from an old stream after its repeat was refused. Both
+            # batches are in the log, and sending them again gets their acks in order.
             draft.was_cut = True
             return None
         self.flying.popleft()
@@ -265,7 +277,10 @@ class InFlightWindow:
     def on_refused(
         self, sequence: int, refusal: Refusal, now_ms: float, *, is_anonymous: bool
     ) -> tuple[Draft | None, Verdict]:
-        """The batch that was refused, or None if it is not out, and what follows. DROP took it away."""
+        """Handle a refusal. Return the batch, or None if it was not awaited, and the verdict.
+
+        With the verdict DROP, the batch has already been removed from the window.
+        """
         if sequence < 0:
             return (self.ephemerals.popleft() if self.ephemerals else None), Verdict.DROP
         draft = next((d for d in self.flying if d.is_out and d.sequence == sequence), None)
@@ -273,7 +288,7 @@ class InFlightWindow:
             return None, Verdict.AGAIN
         draft.is_out = False
         if refusal.kind is ErrorCode.GAP and 0 <= refusal.expected < self.expected:
-            # batches that were acknowledged are not known there
+            # The leader does not know batches that were acknowledged, so the session is lost.
             refusal = Refusal(kind=ErrorCode.EXPIRED, message=refusal.message)
         draft.refusal = refusal
         verdict = judge(draft, refusal, may_renew=is_anonymous and not self.has_cut)
@@ -290,7 +305,7 @@ class InFlightWindow:
         return draft, verdict
 
     def on_break(self) -> list[Draft]:
-        """The stream ended: all that was out is unknown. Returns: ephemerals, which are lost."""
+        """Mark all unanswered batches as cut after a stream ends. Return the lost ephemerals."""
         for draft in self.flying:
             draft.was_cut = draft.was_cut or draft.is_out
             draft.is_out = False
@@ -298,10 +313,10 @@ class InFlightWindow:
         lost, self.ephemerals = list(self.ephemerals), deque()
         return lost
 
-    # --- giving up ---
+    # --- dropping batches ---
 
     def drop(self, draft: Draft) -> None:
-        """Give up a batch that is certainly not in the log."""
+        """Drop a batch that is certainly not in the log."""
         if draft.sequence < 0:
             self.waiting.remove(draft)
         else:
@@ -314,7 +329,10 @@ class InFlightWindow:
             self._broken.add(draft.txn)
 
     def take_broken(self) -> list[Draft]:
-        """Take out the batches of transactions that lost one, but for what is out and their aborts."""
+        """Remove and return the drafts of transactions that have lost a batch.
+
+        Aborts, and batches that await a response, stay in the window.
+        """
         if not self._broken:
             return []
         taken = [
@@ -327,9 +345,10 @@ class InFlightWindow:
         return taken
 
     def late(self, now_ms: float) -> tuple[list[Draft], bool]:
-        """Drafts past their deadline that are certainly not written, and whether another one may be.
+        """Remove the drafts that are past their deadline, if none of them can have been written.
 
-        If so the session is over; else the drafts have been taken out.
+        Returns: those drafts and False. If one may have been written, an empty list and True, and
+            the session must end.
         """
         late = [d for d in (*self.flying, *self.waiting) if d.deadline_ms <= now_ms]
         if any(draft.is_out or draft.was_cut for draft in late):
@@ -339,14 +358,14 @@ class InFlightWindow:
         return late, False
 
     def take_unknown_commits(self) -> list[Draft]:
-        """Take out commits that may be written: their transactions can be asked about."""
+        """Remove and return the commits that may be written, so their outcome can be queried."""
         taken = [d for d in self.flying if d.commit and (d.is_out or d.was_cut)]
         for draft in taken:
             self.flying.remove(draft)
         return taken
 
     def end(self) -> list[Draft]:
-        """The session is over: everything that was on its way, oldest first."""
+        """Empty the window when the session ends, and return its drafts, oldest first."""
         drafts = list(self.drafts())
         self.waiting.clear()
         self.flying.clear()

@@ -1,6 +1,6 @@
-"""The producers of one pchannel: one Produce stream to its owner, shared by all of them.
+"""The client's Produce stream to the leader of one pchannel.
 
-What the owner's answers mean is decided in ``in_flight.py``; here they are carried there and back.
+This module carries the frames. ``in_flight.py`` decides what the leader's responses mean.
 """
 
 from __future__ import annotations
@@ -44,29 +44,29 @@ LEAVE_MS = 1_000
 
 
 class _Link:
-    """The present stream, and what its owner allows."""
+    """The current stream, with the credit and the rate that its leader allows."""
 
     def __init__(
         self, stream: Stream[ProduceUp, ProduceDown], entry: MapEntry, ready: ProduceReady
     ) -> None:
         self.stream = stream
         self.entry = entry
-        self.credit_bytes = ready.credit_bytes  # what may be unanswered; one batch always may
+        # This limits the unanswered bytes, but a single batch may always be sent.
+        self.credit_bytes = ready.credit_bytes
         self.rate_bytes_s = ready.rate_bytes_s
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
-        self.leaving: Refusal | None = (
-            None  # nothing goes out any more, only answers are waited for
-        )
-        self._out: dict[int, deque[int]] = {}  # sizes of what is unanswered, by session
+        # Once this is set, nothing more is sent, and the link only waits for responses.
+        self.leaving: Refusal | None = None
+        self._out: dict[int, deque[int]] = {}  # the sizes of unanswered batches, by session
 
     def launched(self, session: int, size_bytes: int) -> None:
-        """A batch is out."""
+        """Count a batch that was sent against the credit."""
         self.out_bytes += size_bytes
         self._out.setdefault(session, deque()).append(size_bytes)
 
     def answered(self, session: int) -> None:
-        """The next batch of this session is answered, whether anybody still waits for it or not."""
+        """Release the credit of this session's oldest batch, even if nobody waits for it now."""
         sizes = self._out.get(session)
         if sizes:
             self.out_bytes -= sizes.popleft()
@@ -74,12 +74,12 @@ class _Link:
             self._out.pop(session, None)
 
     def leave(self, refusal: Refusal) -> None:
-        """Send nothing more."""
+        """Stop sending on this stream, and remember the first reason."""
         self.leaving = self.leaving or refusal
 
 
 class ProduceLane:
-    """Sends for all producers of one pchannel in this client."""
+    """Sends for all of this client's producers of one pchannel, on one shared stream."""
 
     def __init__(self, env: Environment, pchannel: str) -> None:
         self._env = env
@@ -88,8 +88,8 @@ class ProduceLane:
         self._sessions: dict[int, Session] = {}
         self._numbers = count(1)
         self._dirty: dict[int, None] = {}  # sessions that may have something to send, in turn
-        self._resting: dict[int, None] = {}  # those that wait for a time or another rate
-        self._keep_alives: dict[tuple[int, int], None] = {}  # due ones: session, transaction
+        self._resting: dict[int, None] = {}  # sessions that wait for a time or a new rate
+        self._keep_alives: dict[tuple[int, int], None] = {}  # due, as (session, transaction)
         self._wakeup = Wakeup()
         self._link: _Link | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -97,13 +97,13 @@ class ProduceLane:
 
     @property
     def reason(self) -> str:
-        """What keeps it from its owner."""
+        """Why the leader cannot be reached, for error messages."""
         return self._route.reason
 
-    # --- producers come and go ---
+    # --- opening and closing producers ---
 
     def open(self, channel: str, vcid: int, name: str | None) -> Session:
-        """A session; await its ``opened``."""
+        """Add a session. The caller should await its ``opened``."""
         session = Session(
             self._env, number=next(self._numbers), channel=channel, vcid=vcid, name=name,
             wake=self._wake,
@@ -119,7 +119,7 @@ class ProduceLane:
         return session
 
     async def leave(self, session: Session) -> None:
-        """The producer is closed: what is still on its way fails. The last one ends the stream."""
+        """End a session and fail its pending batches. Removing the last one ends the stream."""
         session.end(None, "this producer was closed")
         self._sessions.pop(session.number, None)
         self._dirty.pop(session.number, None)
@@ -131,12 +131,12 @@ class ProduceLane:
         await cancel_and_wait(*tasks)
 
     async def close(self) -> None:
-        """The client is closed."""
+        """End all sessions, because the client is closing."""
         for session in list(self._sessions.values()):
             await self.leave(session)
 
     def keep_alive(self, session: Session, txn: int) -> None:
-        """Tell the owner that a transaction is still wanted; nothing if there is no stream now."""
+        """Queue a keep-alive for a transaction, if the session is attached to a stream."""
         if self._link is not None and session.standing is AttachState.ATTACHED:
             self._keep_alives[session.number, txn] = None
             self._wakeup.wake()
@@ -145,7 +145,7 @@ class ProduceLane:
         self._dirty[session.number] = None
         self._wakeup.wake()
 
-    # --- one stream after another ---
+    # --- the stream to the current leader ---
 
     async def _follow(self) -> None:
         await follow_owner(self._env, self._route, lambda at: at.produce(), self._talk)
@@ -188,8 +188,10 @@ class ProduceLane:
                 try:
                     await link.stream.send(frame)
                 except Refused:
-                    return  # whoever receives finds out as well
-            if link.leaving is not None:  # answers that are on their way are worth some patience
+                    # The receiving task notices the failure too.
+                    return
+            # Wait briefly for outstanding responses, whose batches would otherwise be cut.
+            if link.leaving is not None:
                 await self._env.runtime.sleep_ms(LEAVE_MS)
                 link.stream.cut()
                 return
@@ -198,7 +200,7 @@ class ProduceLane:
             self._resting.clear()
 
     def _next_frame(self, link: _Link) -> tuple[ProduceUp | None, float | None]:
-        """What to send now; if nothing, after which time to look again."""
+        """Return the next frame to send, or None and the delay after which to check again."""
         for key in self._keep_alives:
             del self._keep_alives[key]
             return KeepAlive(session=key[0], txn_number=key[1]), None
@@ -227,13 +229,15 @@ class ProduceLane:
             if wait_ms is None or wait_ms > 0:
                 return None, min([*pauses, *([] if wait_ms is None else [wait_ms])], default=None)
             del self._dirty[number]
-            self._dirty[number] = None  # others have their turn first
+            # Move the session to the back, so that the sessions take turns.
+            self._dirty[number] = None
             return self._launch(link, session, draft, now_ms), None
         return None, min(pauses, default=None)
 
     def _may_attach(self, session: Session, now_ms: float, pauses: list[float]) -> bool:
         is_waiting = session.ended_by is None and session.standing is AttachState.AWAY
-        # an ephemeral's refusal bears no sequence either: it would be taken for one of the session
+        # Wait for the ephemerals too. Their refusals carry no sequence number, so they would be
+        # mistaken for a refusal of the attach.
         if not (is_waiting and session.window.is_quiet and not session.window.ephemerals):
             return False
         left_ms = session.attach_at_ms - now_ms
@@ -243,7 +247,7 @@ class ProduceLane:
         return left_ms <= 0
 
     def _wait_ms(self, link: _Link, draft: Draft, now_ms: float) -> float | None:
-        """How long until this batch may go out; None: until something is answered."""
+        """Return the delay before this batch may be sent, or None if it must wait for credit."""
         if link.out_bytes and link.out_bytes + draft.size_bytes > link.credit_bytes:
             return None
         is_new = draft.sequence < 0
@@ -257,7 +261,7 @@ class ProduceLane:
         link.launched(session.number, draft.size_bytes)
         return draft.frame(session.number, session.vcid, session.grant_tick)
 
-    # --- answers ---
+    # --- responses ---
 
     def _take(self, link: _Link, frame: ProduceDown) -> None:
         match frame:
@@ -348,10 +352,10 @@ class ProduceLane:
         if why is not None:
             self._end(session, why)
 
-    # --- commits whose session cannot tell any more ---
+    # --- commits whose session ended before their response ---
 
     def _end(self, session: Session, refusal: Refusal) -> None:
-        """The session is over; of commits that may be written the log can still tell."""
+        """End the session, and ask the leader about the commits that may have been written."""
         commits = session.window.take_unknown_commits()
         session.end(refusal)
         if commits:
@@ -368,7 +372,8 @@ class ProduceLane:
                 else:
                     session.fail(draft, outcome)
         finally:
-            for draft in commits:  # the producer was closed meanwhile
+            # Commits are left over if the producer was closed in the meantime.
+            for draft in commits:
                 session.fail(draft, unknown(refusal, session.what))
 
     async def _describe(
@@ -401,7 +406,8 @@ class ProduceLane:
     async def _watch_deadlines(self) -> None:
         while True:
             now_ms = self._env.runtime.monotonic_ms()
-            due_ms = now_ms + self._env.timeout_ms  # of whatever is put in from now on
+            # A draft that is queued from now on cannot be due before this.
+            due_ms = now_ms + self._env.timeout_ms
             for session in list(self._sessions.values()):
                 session.give_up_late(now_ms, self._route.refusal)
                 self._leave_hole(session)
@@ -410,5 +416,8 @@ class ProduceLane:
 
 
 def _may_pass_reject(draft: Draft) -> bool:
-    """While a node rejects, what ends transactions goes on, and what was sent before is answered."""
+    """Return whether a draft may be sent while the node rejects writes.
+
+    Commits and aborts may, and so may repeats, which need their response.
+    """
     return draft.commit or draft.abort or draft.sequence >= 0

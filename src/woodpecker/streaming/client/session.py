@@ -1,4 +1,4 @@
-"""One producer's session: its drafts, and those who wait for what becomes of them."""
+"""The session of one producer: its drafts, and the callers that wait for their outcome."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ Result = Position | list[Position] | None
 
 
 class Waiter:
-    """One who waits for messages ``first`` up to ``first + count`` of a draft; ``count`` None: one message."""
+    """A caller that waits for ``count`` messages of a draft, from the index ``first`` on.
+
+    If ``count`` is None, the caller waits for one message and gets a position instead of a list.
+    """
 
     __slots__ = ("count", "first", "future")
 
@@ -34,7 +37,7 @@ class Waiter:
         self.count = count
 
     def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
-        """It is durable."""
+        """Complete the future, now that the draft is acknowledged."""
         if self.future.done():
             return
         if draft.ephemeral or (draft.txn != NO_TXN and not draft.commit):
@@ -49,14 +52,15 @@ class Waiter:
             self.future.set_result(positions(seq, tick, ack.low, term, self.count))
 
     def fail(self, error: WoodpeckerError) -> None:
-        """It gets no better answer than ``error``."""
+        """Fail the future with a copy of ``error``, unless it is already done."""
         if not self.future.done():
             self.future.set_exception(copy(error))
-            self.future.exception()  # who submitted without looking is not shouted at
+            # Retrieve the exception, so that asyncio logs nothing if the caller ignores it.
+            self.future.exception()
 
 
 class Flush:
-    """One who waits for several drafts, whatever becomes of each."""
+    """Waits until several drafts all have an outcome, and then reports the first error, if any."""
 
     def __init__(self, drafts: Sequence[Draft]) -> None:
         self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -66,11 +70,11 @@ class Flush:
             draft.waiters.append(self)
 
     def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
-        """One of them is durable."""
+        """Count a draft that was acknowledged."""
         self._count()
 
     def fail(self, error: WoodpeckerError) -> None:
-        """One of them is not."""
+        """Count a draft that failed, and keep the first error."""
         self._error = self._error or error
         self._count()
 
@@ -85,7 +89,7 @@ class Flush:
 
 
 class AttachState(Enum):
-    """Of a session on the present stream."""
+    """Whether a session is attached to the current stream."""
 
     AWAY = auto()
     ATTACHING = auto()
@@ -93,12 +97,12 @@ class AttachState(Enum):
 
 
 class Session:
-    """State of one producer; the lane of its pchannel sends and receives for it.
+    """Holds the state of one producer. The ``ProduceLane`` of its pchannel does the I/O for it.
 
     Attributes:
-        number: on the lane's streams.
-        channel: name, for messages.
-        ended_by: what every later call gets; None: it lives.
+        number: identifies the session on the lane's streams.
+        channel: the name of the channel, for error messages.
+        ended_by: the error that every later call raises, or None while the session is open.
     """
 
     def __init__(
@@ -123,7 +127,7 @@ class Session:
         self.room = ByteSemaphore(QUEUE_BYTES)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
-        self.transactions: set[int] = set()  # open ones that have a batch
+        self.transactions: set[int] = set()  # the open transactions that have a batch
         self.attach_at_ms = 0.0
         self._env = env
         self._wake = wake
@@ -136,25 +140,25 @@ class Session:
 
     @property
     def what(self) -> str:
-        """In messages."""
+        """The subject of this session's error messages."""
         return f"channel {self.channel!r}"
 
     @property
     def unwritten(self) -> int:
-        """Messages that were put in and have no outcome yet."""
+        """The number of submitted messages that have no outcome yet."""
         return sum(len(draft.messages) for draft in self.window.drafts())
 
-    # --- from the user ---
+    # --- called by the producer ---
 
     def check(self) -> None:
-        """Raises: what has ended this producer."""
+        """Raise the error that ended this producer, if it has ended."""
         if self.ended_by is not None:
             raise copy(self.ended_by)
 
     def draft(self, messages: list[Item], size_bytes: int) -> Draft:
-        """A draft with the deadline of all that comes now; room for it was taken.
+        """Return a draft whose timeout starts now. Its bytes must be acquired from ``room``.
 
-        Raises: what has ended this producer; the room is given back.
+        Raises: the error that ended this producer, after releasing the bytes.
         """
         if self.ended_by is not None:
             self.room.leave(size_bytes)
@@ -163,7 +167,7 @@ class Session:
         return Draft(messages=messages, size_bytes=size_bytes, deadline_ms=deadline_ms)
 
     def put(self, draft: Draft, count: int | None = None) -> asyncio.Future[Result]:
-        """Send it; the future gives the position of its one message, or of ``count``."""
+        """Queue a draft. The future yields the position of its message, or ``count`` positions."""
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         added = len(draft.messages)
         tail = self.window.put(draft)
@@ -173,7 +177,10 @@ class Session:
         return future
 
     def join(self, payload: bytes) -> asyncio.Future[Any] | None:
-        """Add a payload to the batch that waits already; None: it needs a draft of its own. The hot path."""
+        """Add a payload to the last queued draft, or return None if it needs a draft of its own.
+
+        This is the hot path.
+        """
         size_bytes = len(payload) + MESSAGE_OVERHEAD_BYTES
         tail = self.window.open_for(size_bytes)
         if tail is None or size_bytes > self._join_bytes or not self.room.take(size_bytes):
@@ -185,37 +192,41 @@ class Session:
         return future
 
     async def flush(self) -> None:
-        """Wait for all that was put until now. Raises: the first failure among it."""
+        """Wait for all drafts that were queued so far. Raises: the first error among them."""
         drafts = list(self.window.drafts())
         if drafts:
             await Flush(drafts).future
 
     async def begin_transaction(self) -> None:
-        """Room for one more transaction; waits while too many are open."""
+        """Take a slot for one more transaction, waiting while too many are open."""
         await self._slots.acquire()
 
     def number_transaction(self) -> int:
-        """Number of the transaction whose first batch is put now: numbers grow in the order of these."""
+        """Number a transaction as its first batch is queued, so that numbers grow in that order."""
         number = self._next_txn
         self._next_txn += 1
         self.transactions.add(number)
         return number
 
     def end_transaction(self, number: int) -> None:
-        """Its last batch is answered, or on its way with nobody waiting, or it had none (``NO_TXN``)."""
+        """Release the slot of a transaction.
+
+        Call this when its last batch has a response or is queued with nobody waiting for it. Pass
+        ``NO_TXN`` if the transaction had no batch.
+        """
         self.transactions.discard(number)
         self._slots.release()
 
-    # --- from the lane ---
+    # --- called by the lane ---
 
     def attach(self) -> Attach:
-        """The frame that puts the session on a stream."""
+        """Return the frame that attaches this session to a stream."""
         if self.window.is_forgotten:
             self.producer, self.epoch, self.grant_tick = "", -1, -1
         return Attach(session=self.number, producer=self.producer, epoch=self.epoch)
 
     def on_attached(self, frame: Attached) -> Refusal | None:
-        """The session stands. Returns: why it is over, if it does not."""
+        """Handle the response to ``attach``. Return a refusal if the session must end."""
         is_new = self.epoch < 0
         self.standing = AttachState.ATTACHED
         if is_new:
@@ -229,7 +240,10 @@ class Session:
         return None
 
     def on_forgotten(self, why: str) -> Refusal | None:
-        """The session is not known any more: take a new one if that can do no harm. Returns: else, why."""
+        """Replace a session that the leader has forgotten, if that cannot duplicate or lose data.
+
+        Returns: None if a new session will be started, or else the refusal that ends the producer.
+        """
         refusal = Refusal(
             kind=ErrorCode.EXPIRED, message=f"the session of this producer is gone: {why}"
         )
@@ -241,7 +255,10 @@ class Session:
         return refusal
 
     def leave_hole(self) -> Refusal | None:
-        """Go on with a new session if this one is stuck behind a hole. Returns: why it is over, if not."""
+        """Replace the session if it is stuck behind a hole in its sequence numbers (C3).
+
+        Returns: the refusal that ends the producer if that is needed but unsafe, or else None.
+        """
         if not self.window.is_stuck:
             return None
         may_renew = self.is_anonymous and not self.transactions
@@ -253,25 +270,25 @@ class Session:
         return Refusal(kind=ErrorCode.INVALID, message=text)
 
     def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
-        """It is durable."""
+        """Release the bytes of an acknowledged draft, and resolve its waiters."""
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
             waiter.resolve(draft, ack, term)
 
     def fail(self, draft: Draft, error: WoodpeckerError) -> None:
-        """It was given up, and is in the flight no longer."""
+        """Release the bytes of a draft that was removed from the window, and fail its waiters."""
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
             waiter.fail(error)
 
     def fail_broken(self) -> None:
-        """Give up what is left of transactions that lost a batch."""
+        """Fail the remaining drafts of transactions that have lost a batch."""
         for draft in self.window.take_broken():
             text = f"{self.what}: an earlier batch of this transaction failed, so nothing of it is kept"
             self.fail(draft, NotWritten(text))
 
     def give_up_late(self, now_ms: float, met: Refusal | None) -> None:
-        """Fail what is past its deadline."""
+        """Fail the drafts past their deadline. If one may have been written, end the session."""
         late, is_unknown = self.window.late(now_ms)
         for draft in late:
             self.fail(draft, unwritten(draft.refusal or met, self.what, self._env.timeout_ms))
@@ -281,10 +298,11 @@ class Session:
             self._wake(self)
 
     def end(self, refusal: Refusal | None, closed: str = "") -> None:
-        """The session is over: everything on its way fails, each by what is known of it."""
+        """End the session, and fail each pending draft as either unknown or not written."""
         kind = None if refusal is None else refusal.kind
         ended: WoodpeckerError
-        is_invalid = kind is ErrorCode.INVALID and not self.opened.done()  # as it was asked for
+        # INVALID before the session has opened means that the caller's arguments were wrong.
+        is_invalid = kind is ErrorCode.INVALID and not self.opened.done()
         if refusal is not None and (
             is_invalid or kind in (ErrorCode.STALE_PRODUCER, ErrorCode.GONE, ErrorCode.DENIED)
         ):
@@ -308,7 +326,7 @@ class Session:
             self.opened.exception()
 
     def lose(self, drafts: Sequence[Draft]) -> None:
-        """Ephemerals whose stream ended."""
+        """Fail ephemerals with ``OutcomeUnknown``, because their stream ended too early."""
         for draft in drafts:
             text = f"{self.what}: its owner went away; whether listeners were told is not known"
             self.fail(draft, OutcomeUnknown(text))

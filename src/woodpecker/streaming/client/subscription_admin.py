@@ -1,4 +1,4 @@
-"""How far the subscriptions of a channel are, and moving them, for those who look from outside."""
+"""Inspects and moves the subscriptions of a channel without consuming from them."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionState:
-    """A subscription, seen from outside.
+    """The state of a subscription in one partition.
 
     Attributes:
-        position: all below it is acknowledged.
-        holder: who took it over last; it may have left since.
-        where: only these messages.
-        partition: whose position it is; a subscription has one in each.
+        position: every message below this position is acknowledged.
+        holder: the consumer that took the subscription over last. It may have left since.
+        where: the filter that selects the subscription's messages.
+        partition: the partition of ``position``. A subscription has a position in each.
     """
 
     name: str
@@ -53,12 +53,12 @@ class SubscriptionState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lag:
-    """What a subscription has before it.
+    """The backlog of a subscription.
 
     Attributes:
-        messages, bytes: not acknowledged; ``bytes`` counts payloads.
-        seconds: age of the oldest of them; 0: there is none.
-        is_exact: False: there was no time to count all, so there are more.
+        messages, bytes: what is not acknowledged yet. ``bytes`` counts payloads only.
+        seconds: the age of the oldest such message, or 0 if there is none.
+        is_exact: False if the count ran out of time, so that the backlog may be larger.
     """
 
     messages: int
@@ -68,7 +68,7 @@ class Lag:
 
 
 def sum_of(lags: Sequence[Lag]) -> Lag:
-    """Of all partitions together."""
+    """Combine the lags of all partitions."""
     return Lag(
         messages=sum(lag.messages for lag in lags),
         bytes=sum(lag.bytes for lag in lags),
@@ -78,7 +78,10 @@ def sum_of(lags: Sequence[Lag]) -> Lag:
 
 
 class SubscriptionAdmin:
-    """Of the subscriptions of one channel. Raises, in all methods: NotFound, Unavailable."""
+    """Lists, measures, moves and deletes the subscriptions of one channel.
+
+    Every method may raise NotFound or Unavailable.
+    """
 
     def __init__(self, env: Environment, lane: ConsumeLane, info: ChannelInfo) -> None:
         self._env = env
@@ -87,7 +90,7 @@ class SubscriptionAdmin:
         self._what = f"subscriptions of channel {info.name!r}"
 
     async def all(self) -> list[SubscriptionState]:
-        """By name."""
+        """Return all subscriptions, sorted by name."""
         return [
             SubscriptionState(
                 name=one.cursor, position=one.done, holder=one.holder, where=one.where
@@ -96,12 +99,12 @@ class SubscriptionAdmin:
         ]
 
     async def states(self) -> Sequence[CursorState]:
-        """Their records, by name."""
+        """Return the cursor records of all subscriptions, sorted by name."""
         request = ListCursors(pchannel=self._info.pchannel, vcid=self._info.vcid)
         return (await ask_owner(self._env, self._info.pchannel, request, self._what)).cursors
 
     async def lag(self, name: str, count_for_s: float) -> Lag:
-        """Count what is before a subscription, for so long at most."""
+        """Count the backlog of a subscription, stopping after ``count_for_s`` seconds."""
         state = await self._state(name)
         end = await self._end()
         return await self.count(
@@ -109,7 +112,7 @@ class SubscriptionAdmin:
         )
 
     async def count_from(self, start: Start, count_for_s: float) -> Lag:
-        """What lies between a place and the end as it is now."""
+        """Count the messages from ``start`` to the current end of the channel."""
         return await self.count(start, await self._end(), ANYTHING, count_for_s)
 
     async def count(
@@ -120,7 +123,7 @@ class SubscriptionAdmin:
         count_for_s: float,
         acks: Acks | None = None,
     ) -> Lag:
-        """What lies between the two and is not in ``acks``."""
+        """Count the matching messages from ``start`` to ``end`` that are not in ``acks``."""
         env = self._env
         until_ms = env.runtime.monotonic_ms() + count_for_s * 1000
         count = size_bytes = 0
@@ -145,12 +148,15 @@ class SubscriptionAdmin:
         )
 
     async def reset(self, name: str, start: Start) -> Position:
-        """Put a subscription elsewhere; whoever has it is fenced. Returns: where it is now."""
+        """Move a subscription to ``start``, fence its holder, and return the new position."""
         state = await self._state(name)
         return await self.commit(state, await self.first_from(start), reset=True)
 
     async def commit(self, state: CursorState, place: Position, *, reset: bool = False) -> Position:
-        """Move a subscription on, or (``reset``) anywhere, which fences whoever has it. Raises also: Fenced."""
+        """Move a subscription forward. With ``reset``, move it anywhere and fence its holder.
+
+        Raises: Fenced, in addition to the errors of every method.
+        """
         request = CommitCursor(
             pchannel=self._info.pchannel,
             vcid=self._info.vcid,
@@ -164,7 +170,10 @@ class SubscriptionAdmin:
         return changed.done
 
     async def has_between(self, state: CursorState, place: Position) -> bool:
-        """Whether a subscription has something to acknowledge below ``place``. Raises also: OutOfRange."""
+        """Return whether the subscription has an unacknowledged message below ``place``.
+
+        Raises: OutOfRange, in addition to the errors of every method.
+        """
         acks = _acks_of(state)
         async with self._between(start_at(state.done), place, state.where) as batches:
             async for batch in batches:
@@ -173,7 +182,7 @@ class SubscriptionAdmin:
         return False
 
     async def trim(self, before: int) -> None:
-        """Show nothing below that seq any more."""
+        """Hide the channel's messages below the seq ``before``."""
 
         def make(term: int) -> AppendControl:
             return AppendControl(
@@ -188,7 +197,7 @@ class SubscriptionAdmin:
         await ask_owner(self._env, self._info.pchannel, make, what, changes=True)
 
     async def delete(self, name: str) -> None:
-        """Forget a subscription; one that is not there is no error."""
+        """Delete a subscription. It is not an error if there is none of that name."""
         request = DeleteCursor(pchannel=self._info.pchannel, vcid=self._info.vcid, cursor=name)
         what = f"deletion of subscription {name!r}"
         await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
@@ -210,7 +219,7 @@ class SubscriptionAdmin:
         return (await ask_owner(self._env, self._info.pchannel, request, self._what)).position
 
     async def first_from(self, start: Start) -> Position:
-        """Of the first message from ``start`` on; the end if there is none."""
+        """Return the position of the first message from ``start`` on, or else of the end."""
         end = await self._end()
         if start.form is StartForm.LATEST:
             return end

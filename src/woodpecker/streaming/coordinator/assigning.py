@@ -1,8 +1,4 @@
-"""Brings every pchannel to an owner: asks the pure machine, does what it says, asks again.
-
-Each pchannel goes its own way; no round waits for all of them. Durable is only the record; the rest is what
-nodes say and what this coordinator remembers.
-"""
+"""Assigns every pchannel to a node, by driving the state machine in ``core/assignment.py``."""
 
 from __future__ import annotations
 
@@ -41,14 +37,19 @@ SWEEP_MS = 1_000.0  # all are looked at so often, or sooner while one waits for 
 BUSY_SWEEP_MS = 200.0
 LEAVE_AT_ONCE = 8  # of a node that drains
 CALL_TIMEOUT_MS = 3_000
-DECISION_MS = 2_000.0  # a decision that could not be written for so long is made anew
+# A decision that could not be written within this time is made again.
+DECISION_MS = 2_000.0
 JOBS_AT_ONCE = 64
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 class Assigner:
-    """See the module. One event loop."""
+    """Asks the state machine for the next action on each pchannel, carries it out, and asks again.
+
+    Each pchannel advances independently of the others. Only its record is durable. The rest of the
+    state is what the nodes report and what this coordinator remembers. Use it on one event loop.
+    """
 
     def __init__(
         self,
@@ -344,4 +345,4 @@ class Assigner:
 
 
 class _Outdated(Exception):
-    """What was decided could not be written in time: it is to be decided anew, if it still may be."""
+    """A decision was not written in time. It must be made again, if this coordinator still may."""

@@ -1,4 +1,4 @@
-"""Broadcasts on their way: begun for callers, finished whoever still waits, found again by the next coordinator."""
+"""The coordinator's side of broadcasts. Use it on one event loop."""
 
 from __future__ import annotations
 
@@ -52,20 +52,20 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class _Task:
-    """One broadcast under way."""
+    """The state of one broadcast in progress."""
 
     def __init__(self, ticket: int, key: str) -> None:
         self.ticket = ticket
         self.key = key
-        self.number = 0  # 0: it has no id yet
+        self.number = 0  # the broadcast's id, or 0 if it has none yet
         self.record: BroadcastRecord | None = None
         self.error: Exception | None = None
-        self.turn = asyncio.Event()  # look at the locks again
-        self.settled = asyncio.Event()  # done, parked, or not begun
+        self.turn = asyncio.Event()  # set when the locks should be checked again
+        self.settled = asyncio.Event()  # set when it is done, parked or has failed to begin
 
 
 class BroadcastManager:
-    """See the module. One event loop."""
+    """Starts broadcasts and finishes them, also those of a departed caller or coordinator."""
 
     def __init__(self, context: CoordinatorContext, owners: Owners) -> None:
         self._records = context.records
@@ -80,26 +80,27 @@ class BroadcastManager:
         self._by_key: dict[str, _Task] = {}
         self._tickets = 0
         self._is_ready = False
-        self._turn = asyncio.Lock()  # of the counters
+        self._turn = asyncio.Lock()  # serializes changes of the counters
         self._appends = asyncio.Semaphore(APPENDS_AT_ONCE)
         self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
 
     @property
     def locks(self) -> Locks:
-        """Who holds and awaits what."""
+        """The resource locks that broadcasts hold or wait for."""
         return self._locks
 
     def states(self) -> Counter[str]:
-        """How many are in which state; waiting: not yet begun."""
+        """Count the broadcasts by state. Those that have not begun count as "waiting"."""
         records = [task.record for task in self._tasks.values()]
         return Counter("waiting" if record is None else str(record.state) for record in records)
 
-    # --- what is asked ---
+    # --- requests ---
 
     async def broadcast(self, request: Broadcast) -> BroadcastInfo:
-        """Begin it, or find it begun; the result, or that it is parked.
+        """Start a broadcast, or join the one with this key, and wait until it is done or parked.
 
-        Raises: Refused: INVALID, NOT_FOUND, LATER: nothing was begun. Cancellation: it goes on.
+        Raises: Refused: INVALID, NOT_FOUND or LATER if nothing was started.
+        Cancellation: the broadcast continues.
         """
         self._check(request)
         found = await self._find(request.key)
@@ -121,14 +122,14 @@ class BroadcastManager:
         return await self._follow(task)
 
     async def get(self, request: GetBroadcast) -> BroadcastInfo:
-        """As it is. Raises: Refused(NOT_FOUND)."""
+        """Return the stored state of a broadcast. Raises: Refused: NOT_FOUND."""
         record = await self._load(request.key)
         if record is None:
             raise _refused(ErrorCode.NOT_FOUND, f"there is no broadcast {request.key!r}")
         return _told(record)
 
     async def list(self, request: ListBroadcasts) -> BroadcastList:
-        """All that are not done, by id."""
+        """Return the broadcasts that have begun and are not done, sorted by id."""
         self._check_ready()
         begun = [task.record for task in self._tasks.values() if task.record is not None]
         return BroadcastList(
@@ -136,7 +137,7 @@ class BroadcastManager:
         )
 
     async def resume(self, request: ResumeBroadcast) -> BroadcastInfo:
-        """A person's decision on a parked one. Raises: Refused: NOT_FOUND, INVALID: it is not parked."""
+        """Resume a parked broadcast. Raises: Refused: NOT_FOUND, or INVALID if not parked."""
         self._check_ready()
         task = self._by_key.get(request.key)
         if task is None or task.record is None or task.record.state is not BroadcastState.PARKED:
@@ -161,7 +162,8 @@ class BroadcastManager:
             raise _refused(
                 ErrorCode.INVALID, f"a broadcast has 1 to {most} targets, each named once"
             )
-        if len(request.type) > TYPE_MAX_CHARS:  # owners would refuse it when it has to finish
+        # Check this now, because the leaders would reject it only after the broadcast has begun.
+        if len(request.type) > TYPE_MAX_CHARS:
             raise _refused(
                 ErrorCode.INVALID,
                 f"a type of {len(request.type)} characters; allowed are {TYPE_MAX_CHARS}",
@@ -181,7 +183,7 @@ class BroadcastManager:
             raise _refused(ErrorCode.LATER, "unfinished broadcasts are being looked for: ask again")
 
     async def _find(self, key: str) -> BroadcastInfo | None:
-        """What has become of the key; None: nothing was begun under it."""
+        """Return the outcome of the broadcast with this key, or None if none has begun."""
         task = self._by_key.get(key)
         if task is not None:
             return await self._follow(task)
@@ -198,7 +200,7 @@ class BroadcastManager:
         return None if record is None or broadcasts.is_tombstone(record) else record
 
     async def _targets(self, names: Sequence[str]) -> tuple[tuple[str, int], ...]:
-        """All partitions of these channels. Raises: Refused: NOT_FOUND, INVALID."""
+        """Return all partitions of these channels. Raises: Refused: NOT_FOUND, INVALID."""
         heads = await self._active(names)
         parts = [
             partition_name(head.name, at) for head in heads for at in range(1, head.partitions)
@@ -234,7 +236,7 @@ class BroadcastManager:
         assert task.record is not None
         return _told(task.record)
 
-    # --- the way of one ---
+    # --- the steps of one broadcast ---
 
     def _add(self, key: str, resources: Sequence[str]) -> _Task:
         self._tickets += 1
@@ -245,10 +247,10 @@ class BroadcastManager:
 
     def _start(self, task: _Task, work: Coroutine[Any, Any, None]) -> None:
         if not self._jobs.start(f"broadcast {task.key}, {task.ticket}", work):
-            _abandon(task)  # this coordinator has stepped down meanwhile
+            _abandon(task)  # the coordinator has stepped down
 
     def _drop(self, task: _Task) -> None:
-        """It is over; who waited for its resources looks again."""
+        """Forget a broadcast that has ended, and wake those that wait for resources."""
         self._locks.leave(task.ticket)
         del self._tasks[task.ticket], self._by_key[task.key]
         task.settled.set()
@@ -256,7 +258,7 @@ class BroadcastManager:
             other.turn.set()
 
     async def _begin(self, task: _Task, record: BroadcastRecord) -> None:
-        """Up to the PENDING record; without it nothing was begun."""
+        """Take the locks, an id and the key, then write the PENDING record, which begins it."""
         try:
             while not self._locks.may_go(task.ticket):
                 task.turn.clear()
@@ -282,7 +284,7 @@ class BroadcastManager:
             return stored.unfinished[-1]
 
     async def _take_key(self, record: BroadcastRecord) -> bool:
-        """Make the key stand for this id, unless it stands for one that was begun."""
+        """Point the key at this id. Return False if it belongs to a broadcast that has begun."""
         key = BROADCAST_KEYS.key(record.key)
         while True:
             seen = await self._records.load(key)
@@ -296,7 +298,7 @@ class BroadcastManager:
                 return True
 
     async def _finish(self, task: _Task) -> None:
-        """From the PENDING record to the end, however long that takes."""
+        """Retry a PENDING broadcast until it is done or parked, however long that takes."""
         backoff = Backoff(self._runtime, limit_ms=5_000.0)
         while True:
             try:
@@ -307,7 +309,7 @@ class BroadcastManager:
             await backoff.pause()
 
     async def _try_to_finish(self, task: _Task) -> bool:
-        """One round over the targets without a result; False: some are to be tried again."""
+        """Append to each target that has no result yet. Return False if some must be retried."""
         assert task.record is not None
         record, results, faults = task.record, [], {}
         is_whole = True
@@ -328,7 +330,8 @@ class BroadcastManager:
         task.record = stored.record
         if stored.record.state is BroadcastState.PARKED:
             _log.error("broadcast %s is parked: %s", task.key, stored.record.reason)
-            task.settled.set()  # it keeps its resources: others that need them would overtake it
+            # It keeps its locks, or later broadcasts that need them would overtake it.
+            task.settled.set()
             return True
         await self._unlist(record.id)
         self._drop(task)
@@ -337,7 +340,7 @@ class BroadcastManager:
     async def _append(
         self, record: BroadcastRecord, channel: str, vcid: int
     ) -> BroadcastResult | Refused:
-        """One target: where it is, that it has gone, or what went wrong."""
+        """Append to one target. Return the position, a skip if it was deleted, or the error."""
         async with self._appends:
             found = await self._channel(channel)
             if found is None or found.vcid != vcid or found.state is Life.DELETED:
@@ -379,10 +382,10 @@ class BroadcastManager:
         async with self._turn:
             await self._change(partial(_ended, number))
 
-    # --- what an earlier coordinator, or a lost answer, has left ---
+    # --- recovery after a change of coordinator or a lost response ---
 
     async def run(self) -> None:
-        """Find what is unfinished, then look after ids that nobody uses, until cancelled."""
+        """Take over unfinished broadcasts, then keep resolving unused ids until cancelled."""
         try:
             backoff = Backoff(self._runtime)
             while not self._is_ready:
@@ -400,18 +403,19 @@ class BroadcastManager:
                 _abandon(task)
 
     async def _rebuild(self) -> None:
-        """Fence older coordinators, then take over what they have begun, in the order of its ids."""
+        """Fence older coordinators, then take over their broadcasts in order of id (C26)."""
         await self._change(partial(_fenced, self._epoch))
         for number in self._counters.unfinished:
             await self._take_over(number)
         self._is_ready = True
 
     async def _take_over(self, number: int) -> None:
-        """A listed id that nobody here uses: go on with what was begun under it, or end it."""
+        """Continue the broadcast of a listed id that no task here uses, or release the id."""
         record = await self._of_id(number)
         if record.state is BroadcastState.DONE:
             await self._unlist(number)
-        elif record.key not in self._by_key:  # else once that one has found out
+        # If a task here has the same key, the id is taken over after that task has given up.
+        elif record.key not in self._by_key:
             task = self._add(record.key, record.resources)
             task.number, task.record = number, record
             if record.state is BroadcastState.PARKED:
@@ -420,12 +424,12 @@ class BroadcastManager:
                 self._start(task, self._finish(task))
 
     async def _of_id(self, number: int) -> BroadcastRecord:
-        """The record of a listed id: a tombstone, if it has none."""
+        """Return the record of a listed id, writing a tombstone if there is none."""
         decide = partial(_unless_there, broadcasts.tombstone(number))
         return (await self._records.change(keys.broadcast(number), decide)).record
 
     async def _take_over_unused(self) -> None:
-        """Ids that were listed by writes whose answers were lost, or whose broadcasts were not begun."""
+        """Resolve the ids left listed by a lost response or by a broadcast that never began."""
         async with self._turn:
             used = {task.number for task in self._tasks.values()}
             unused = [number for number in self._counters.unfinished if number not in used]
@@ -434,7 +438,7 @@ class BroadcastManager:
 
 
 def _abandon(task: _Task) -> None:
-    """Whoever waits is told that it may go on elsewhere."""
+    """Notify the waiting callers that another coordinator may continue the broadcast."""
     text = f"the coordinator steps down: another one goes on with {task.key!r}, ask it"
     task.error = task.error or _refused(ErrorCode.UNKNOWN, text)
     task.settled.set()
@@ -455,7 +459,7 @@ def _ended(number: int, before: Counters | None) -> Counters:
 def _instead(
     expected: BroadcastKey | None, wanted: BroadcastKey, before: BroadcastKey | None
 ) -> BroadcastKey:
-    """``wanted`` where ``expected`` was; else what is there."""
+    """Return ``wanted`` if the key is absent or as ``expected``, or else leave it unchanged."""
     return wanted if before is None or before == expected else before
 
 

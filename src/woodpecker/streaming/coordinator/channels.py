@@ -1,11 +1,4 @@
-"""Channels: made, found, listed and deleted; what was left half done is finished.
-
-A creation is three steps, each safe to repeat: the record as CREATING (here the name gets its vcid for good),
-``vc-create`` in the log through the owner, the record as ACTIVE. A deletion likewise: DELETING, ``vc-delete``,
-the cursors, a tombstone. A new coordinator reads all records once, keeps none of them, and finishes what it
-finds between two steps; the same happens when a caller gives up. Millions of channels so cost a coordinator no memory and no
-start-up time; clients keep what they have located.
-"""
+"""The coordinator's handlers for creating, finding, listing, changing and deleting channels."""
 
 from __future__ import annotations
 
@@ -58,11 +51,20 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class ChannelManager:
-    """See the module. One event loop; memory does not grow with the number of channels.
+    """Manages the records of channels, and finishes interrupted creations and deletions.
+
+    A creation has three steps, each safe to repeat. It writes the record as CREATING, which fixes
+    the vcid, appends ``vc-create`` through the pchannel's leader, and writes the record as ACTIVE.
+    A deletion writes DELETING, appends ``vc-delete``, deletes the cursors and writes a tombstone.
+
+    A new coordinator scans all records once in the background, keeps none of them, and finishes
+    those that it finds between two steps. Operations whose caller gave up are finished in the same
+    way. Millions of channels therefore cost a coordinator neither memory nor start-up time. Clients
+    cache what they have located. Use it on one event loop.
 
     Args:
-        pchannels: those that exist, by name, asked each time.
-        add_own: makes more of them, each for one channel alone.
+        pchannels: returns the current pchannels by name.
+        add_own: creates that many dedicated pchannels, each for a single channel.
     """
 
     def __init__(
@@ -93,18 +95,18 @@ class ChannelManager:
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """Channels by pchannel; right once all records were read."""
+        """The number of channels in each pchannel. It is correct once the scan has finished."""
         return self._placing.counts
 
     # --- finding ---
 
     async def locate(self, request: Locate) -> Channels:
-        """Those that exist. Raises: Unavailable."""
+        """Return those of the named channels that exist. Raises: Unavailable."""
         found = await asyncio.gather(*[self._look(name) for name in request.names])
         return Channels(channels=[_told(record) for record in found if record is not None])
 
     async def list(self, request: ListChannels) -> Channels:
-        """By name. Raises: Unavailable."""
+        """Return one page of channels, sorted by name. Raises: Unavailable."""
         limit = max(1, min(request.limit, LIST_LIMIT))
         found: list[VchannelRecord] = []
         start_after = request.start_after
@@ -131,9 +133,11 @@ class ChannelManager:
     # --- creating ---
 
     async def create(self, request: CreateChannel) -> Channel:
-        """Make the channel, or find it made.
+        """Create the channel, or return it if the request is a repeat or has ``exist_ok``.
 
-        Raises: Refused: EXISTS, INVALID; LATER: nothing was done; UNKNOWN: it was begun, and will be finished.
+        Raises:
+            Refused: EXISTS, INVALID, or GONE for a repeat after a deletion. LATER if nothing was
+                done. UNKNOWN if the creation has begun and will be finished.
             Unavailable: nothing was done.
         """
         _check_retention(request)
@@ -158,7 +162,7 @@ class ChannelManager:
             raise _refused(ErrorCode.INVALID, text)
 
     async def _made(self, request: CreateChannel, topic: str = "") -> VchannelRecord:
-        """The channel as it is, made now or before. Raises: as ``create``."""
+        """Return the channel's record, creating the channel if needed. Raises: as ``create``."""
         key = VCHANNELS.key(request.name)
         while True:
             seen = await self._records.load(key)
@@ -169,13 +173,14 @@ class ChannelManager:
                 _check_not_made_before(request, seen.record)
                 seen = await self._begin(request, seen, topic)
             made = await self._finish(request.name, seen)
+            # If the channel was deleted in the meantime, start again.
             if made is not None and made.state is Life.ACTIVE:
-                return made  # else it was deleted meanwhile
+                return made
 
     async def _begin(
         self, request: CreateChannel, seen: Seen[VchannelRecord], topic: str
     ) -> Seen[VchannelRecord]:
-        """Give the name a vcid; returns the record that has one now, this one or another's."""
+        """Write the record as CREATING with a new vcid, or return that of a request that won."""
         wanted = request.pchannel
         if request.own_log:
             (wanted,) = await self._placing.own(1)
@@ -209,9 +214,11 @@ class ChannelManager:
     # --- deleting ---
 
     async def delete(self, request: DeleteChannel) -> Done:
-        """Delete the channel, or find it deleted.
+        """Delete the channel. Deleting it again succeeds.
 
-        Raises: Refused: NOT_FOUND; UNKNOWN: it was begun, and will be finished. Unavailable: nothing was done.
+        Raises:
+            Refused: NOT_FOUND. UNKNOWN if the deletion has begun and will be finished.
+            Unavailable: nothing was done.
         """
         key = VCHANNELS.key(request.name)
         seen = await self._records.load(key)
@@ -223,7 +230,8 @@ class ChannelManager:
         if seen.record.topic and seen.record.state is Life.ACTIVE:
             raise is_partition(seen.record)
         if request.request and seen.record.deletion == request.request:
-            await self._finish(request.name, seen)  # a repeat; what there is now is another one
+            # This is a repeat, so it must not delete a newer channel of the same name.
+            await self._finish(request.name, seen)
             return Done()
         await self._delete(seen.record, request.request, seen)
         return Done()
@@ -252,9 +260,9 @@ class ChannelManager:
     # --- changing ---
 
     async def change(self, request: ChangeChannel) -> Channel:
-        """Bring the channel where the request wants it; to ask again is safe.
+        """Apply the requested changes to a channel. The request is safe to repeat.
 
-        Raises: Refused: NOT_FOUND, INVALID, EXISTS; UNKNOWN: some of it was done. Unavailable.
+        Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
         await self._check_level()
         return _told(await self._changes.apply(request))
@@ -262,7 +270,10 @@ class ChannelManager:
     # --- finishing ---
 
     async def _finish(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
-        """Do what the record still needs; the record then. Raises: Refused, OutcomeUnknown: it will be done."""
+        """Carry out the remaining steps of a creation or deletion, and return the new record.
+
+        Raises: Refused, OutcomeUnknown: the steps will be finished later.
+        """
         try:
             return await self._finish_once(name, seen)
         except Unavailable as error:
@@ -288,7 +299,10 @@ class ChannelManager:
         return seen.record
 
     async def _make_partitions(self, name: str, seen: Seen[VchannelRecord]) -> None:
-        """All above 0; if one's name was taken meanwhile, the topic is given up. Raises: Refused: EXISTS."""
+        """Create the partitions above 0. If one of their names is taken, delete the topic.
+
+        Raises: Refused: EXISTS.
+        """
         assert seen.record is not None
         try:
             await self._partitions.make(seen.record, 1, seen.record.partitions)
@@ -314,7 +328,7 @@ class ChannelManager:
     async def _advance(
         self, name: str, seen: Seen[VchannelRecord], state: Life
     ) -> Seen[VchannelRecord]:
-        """Write the step that was done, if the record still waits for it."""
+        """Move the record to ``state``, unless its vcid or state has changed in the meantime."""
         assert seen.record is not None
         waiting = seen.record
 
@@ -327,7 +341,7 @@ class ChannelManager:
         return Seen(record=stored.record, version=stored.version)
 
     async def _delete_cursors(self, record: VchannelRecord) -> None:
-        """A deleted channel's cursors hold nothing back any more."""
+        """Delete the cursors of a deleted channel, so that they no longer hold back retention."""
         pchannel, vcid = record.pchannel, record.vcid
         listing = ListCursors(pchannel=pchannel, vcid=vcid)
         try:
@@ -339,10 +353,10 @@ class ChannelManager:
             if error.refusal.kind not in (ErrorCode.GONE, ErrorCode.NOT_FOUND):
                 raise
 
-    # --- what was left half done ---
+    # --- recovery of interrupted operations ---
 
     async def run(self) -> None:
-        """Find what is half done, then finish it, again and again until cancelled."""
+        """Scan for interrupted operations, then keep finishing them until cancelled."""
         try:
             while not await self._scan():
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
@@ -357,7 +371,7 @@ class ChannelManager:
             await self._partitions.stop()
 
     async def _scan(self) -> bool:
-        """Read every record once: count, and remember the names of those between two steps."""
+        """Count the channels and note those that to finish or repair. Return False on an error."""
         counts: Counter[str] = Counter()
         start_after = ""
         try:
@@ -370,7 +384,8 @@ class ChannelManager:
                     if needs_repair(item.record.attributes, item.record.retention_age_s):
                         self._to_repair[item.record.name] = None
                 start_after = page[-1].record.name
-                await self._runtime.sleep_ms(0)  # a store in memory gives nobody else a turn
+                # Yield, because an in-memory store never lets other tasks run.
+                await self._runtime.sleep_ms(0)
         except WoodpeckerError as error:
             _log.warning("channels cannot be counted yet: %s", error)
             return False
@@ -381,7 +396,7 @@ class ChannelManager:
         await self._finish(name, await self._records.load(VCHANNELS.key(name)))
 
     async def _repair(self, name: str) -> None:
-        """Take the retention age from a compacted topic that an older version stored [C37]."""
+        """Remove the retention age that an older version stored for a compacted topic [C37]."""
         record = (await self._records.load(VCHANNELS.key(name))).record
         if record is not None and record.state in (Life.CREATING, Life.ACTIVE):
             await self._changes.apply(ChangeChannel(name=name))
@@ -389,7 +404,11 @@ class ChannelManager:
 
 
 class _Vcids:
-    """Numbers never given twice: taken from the store by the thousand, the rest of a block is given up."""
+    """Allocates vcids that are never reused.
+
+    They are reserved in the store in blocks of ``VCID_BLOCK``. What is left of a block at the end
+    of the term is never used.
+    """
 
     def __init__(self, records: StreamRecords) -> None:
         self._records = records
@@ -397,7 +416,7 @@ class _Vcids:
         self._turn = asyncio.Lock()
 
     async def take(self) -> int:
-        """The next one. Raises: Unavailable, OutcomeUnknown."""
+        """Return the next vcid. Raises: Unavailable, OutcomeUnknown."""
         async with self._turn:
             if self._next == self._end:
                 stored = await self._records.change(COUNTERS, _one_block_more)
@@ -413,12 +432,12 @@ def _one_block_more(before: Counters | None) -> Counters:
 
 
 def _same(request: Request[Reply], _term: int) -> Request[Reply]:
-    """A request that is the same whatever the term."""
+    """Return ``request`` unchanged, for requests that do not depend on the term."""
     return request
 
 
 def _check_retention(request: CreateChannel) -> None:
-    """What is below 1 would let go of every message as soon as it is written."""
+    """Reject ``retention_bytes``, and an age below 1, which would expire every message at once."""
     age_s = request.retention_age_s
     if age_s is not None and age_s < 1:
         raise _refused(ErrorCode.INVALID, f"retention_age_s is {age_s}: give at least 1, or none")
@@ -429,7 +448,7 @@ def _check_retention(request: CreateChannel) -> None:
 
 
 def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | None) -> None:
-    """A late repeat does not make again what was deleted since."""
+    """Reject a late repeat of a creation, which would bring a deleted channel back."""
     if tombstone is not None and request.request and tombstone.request == request.request:
         text = f"channel {request.name!r} was made by this request, and deleted since"
         raise _refused(ErrorCode.GONE, text)

@@ -1,4 +1,4 @@
-"""What all parts of one term of office share."""
+"""The dependencies that all parts of a coordinator share during one term."""
 
 from __future__ import annotations
 
@@ -14,26 +14,30 @@ from woodpecker.streaming.settings import StreamSettings
 
 MakeLog = Callable[[str], Awaitable[str]]
 Refuses = Callable[[str], Awaitable[bool]]
-"""Whether connections to an address are refused: nobody is there. Quick, and never wrong about a loopback address."""
+"""Returns whether an address refuses connections, which means that no process listens there.
+
+The check is quick, and never wrong about a loopback address.
+"""
 
 
 async def never(_address: str) -> bool:
-    """``Refuses`` of those who cannot tell: they wait for a session to lapse."""
+    """The ``Refuses`` for processes that cannot check. They wait for the session to expire."""
     return False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatorContext:
-    """See the module.
+    """Holds the services and callbacks that the parts of a ``CoordinatorTerm`` use.
 
     Attributes:
-        make_log: makes the log of that name, or finds it made; its id. Raises WoodpeckerError.
-        address: where this coordinator serves.
-        epoch: of this term of office.
-        may_decide: whether this coordinator still may decide anything.
-        on_deposed: somebody else leads; told with the reason.
-        ears: tell whom others reach.
-        refuses: tells of nodes that are surely gone.
+        make_log: creates the named log unless it exists, and returns its id. It raises
+            WoodpeckerError.
+        address: the address at which this coordinator serves.
+        epoch: the number of this term.
+        may_decide: returns whether this coordinator may still make decisions.
+        on_deposed: is called with the reason when another coordinator has taken over.
+        probe: asks other members whether they reach a node.
+        refuses: detects nodes that are certainly gone.
     """
 
     records: StreamRecords

@@ -1,4 +1,4 @@
-"""Short pieces of work that run beside one another, each under a name, so many at a time."""
+"""Named background jobs with a limit on how many run at once."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Jobs:
-    """See the module. What a job raises of the stores and nodes goes to the log: whoever started it looks
-    at the state, not at the job. One event loop.
+    """Runs at most one job per name, and at most ``at_once`` jobs at a time.
+
+    The error of a job is only logged, because its starter checks the resulting state and not the
+    job. Use it on one event loop.
     """
 
     def __init__(self, runtime: Runtime, *, at_once: int) -> None:

@@ -1,9 +1,4 @@
-"""The nodes: their sessions, read every second (more rarely where that costs money), and a Status stream to each.
-
-The record of a node that has been gone for a day is removed: nothing changes, for a node without a record is gone.
-What it all means is ``core/fleet.py``. The stream is the direct question to a node whose session lapses: one
-that answers lives, whatever its record says.
-"""
+"""Collects the coordinator's observations of the nodes. ``core/fleet.py`` interprets them."""
 
 from __future__ import annotations
 
@@ -39,10 +34,16 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Membership:
-    """See the module. One event loop.
+    """Polls the sessions of all nodes, and keeps a Status stream open to each.
+
+    Sessions are read every second, or less often where requests cost money. The stream is the
+    direct check on a node whose session expires: a node that responds is alive, whatever its record
+    says. The record of a node that has been gone for a day is removed. That changes nothing,
+    because a node without a record counts as gone. Use it on one event loop.
 
     Args:
-        on_change: something is known that was not: of this pchannel, or (None) of nodes.
+        on_change: is called with the name of a pchannel when there is news about it, or with None
+            when there is news about the nodes.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What people ask of a coordinator: how things are, and drain, freeze, move, policy."""
+"""The coordinator's handlers for the requests of operators."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ from woodpecker.streaming.requests import (
 
 
 class Operations:
-    """See the module. One event loop."""
+    """Describes the cluster, drains and freezes nodes, moves pchannels and sets the policy.
+
+    Use it on one event loop.
+    """
 
     def __init__(
         self,

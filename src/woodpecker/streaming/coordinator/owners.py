@@ -1,4 +1,4 @@
-"""Asking the owner of a pchannel, whoever that is by now."""
+"""The coordinator's requests to the leaders of pchannels."""
 
 from __future__ import annotations
 
@@ -23,7 +23,13 @@ Reply = TypeVar("Reply")
 
 
 class Owners:
-    """See the module. ``record``: the newest known record of a pchannel. Any number of tasks."""
+    """Sends a request to the current leader of a pchannel, and retries across changes of leader.
+
+    Any number of tasks may use it at once.
+
+    Args:
+        record: returns the newest known record of a pchannel.
+    """
 
     def __init__(
         self, context: CoordinatorContext, record: Callable[[str], PchannelRecord | None]

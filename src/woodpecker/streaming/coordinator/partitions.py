@@ -1,8 +1,6 @@
-"""Partitions above 0 of topics: channels of their own, named ``<topic>:<number>``, whose records say the topic.
+"""The partitions above 0 of a topic.
 
-They are made before the record of partition 0 counts them, and go after it says that it is being deleted, so
-nobody is ever told of one that does not serve. A channel that somebody else made under such a name is never
-taken over.
+Each is a channel of its own, named ``<topic>:<number>``, whose record names the topic.
 """
 
 from __future__ import annotations
@@ -29,12 +27,16 @@ Spread = Callable[[VchannelRecord, int], Awaitable[Sequence[str]]]
 
 
 class Partitions:
-    """See the module. One event loop.
+    """Creates and deletes the partitions above 0 of topics. Use it on one event loop.
+
+    They are created before the record of partition 0 makes them visible, and deleted after that
+    record is marked as DELETING, so clients never learn of a partition that is not served. A
+    channel that somebody else created under such a name is never taken over.
 
     Args:
-        make: the channel, for a topic, or finds it made.
-        delete: a channel by its record.
-        spread: so many pchannels for more partitions of a topic.
+        make: creates a channel as a partition of a topic unless it exists, and returns its record.
+        delete: deletes the channel that has this record.
+        spread: chooses the pchannels for that many new partitions of a topic.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The pchannels of a store: as many as were ever wanted, each with its log."""
+"""Creates the pchannels of a store. Their number only grows."""
 
 from __future__ import annotations
 
@@ -22,7 +22,13 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Pchannels:
-    """See the module. One event loop. ``adopt``: a pchannel was read or made."""
+    """Loads the records of the pchannels, and creates the missing ones with their logs.
+
+    Use it on one event loop.
+
+    Args:
+        adopt: is called once for each pchannel that was loaded or created.
+    """
 
     def __init__(
         self, context: CoordinatorContext, adopt: Callable[[Stored[PchannelRecord]], None]

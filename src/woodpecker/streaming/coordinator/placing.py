@@ -1,4 +1,4 @@
-"""Which pchannel gets a new channel: one that it shares with others, or one for itself."""
+"""Chooses the pchannel for a new channel."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ PLACE_AGAIN_MS = 100.0
 
 
 class Placing:
-    """See the module. One event loop.
+    """Places a channel on the shared pchannel with the fewest channels, or on a dedicated one.
+
+    Use it on one event loop.
 
     Args:
-        pchannels: those that exist, by name, asked each time.
-        limit: channels that one may have.
-        add: makes more pchannels, each for one channel alone.
+        pchannels: returns the current pchannels by name.
+        limit: the most channels that one pchannel may have.
+        add: creates that many dedicated pchannels, each for a single channel.
 
     Attributes:
-        counts: channels by pchannel.
+        counts: the number of channels in each pchannel.
     """
 
     def __init__(

@@ -1,8 +1,4 @@
-"""One term of office of a coordinator: everything it does while it leads, put together.
-
-It begins with nothing but what is in the metadata store, and leaves nothing behind that its successor
-would need to be told.
-"""
+"""Wires together everything that a coordinator does while it leads."""
 
 from __future__ import annotations
 
@@ -43,7 +39,11 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class CoordinatorTerm:
-    """See the module. One event loop; to be stopped once ``means.on_deposed`` was told."""
+    """Runs the background tasks and request handlers of a coordinator for one term.
+
+    It starts from the metadata store alone, and keeps no state that its successor would need. Stop
+    it once ``context.on_deposed`` has been called. Use it on one event loop.
+    """
 
     def __init__(self, context: CoordinatorContext) -> None:
         self._context = context
@@ -80,7 +80,7 @@ class CoordinatorTerm:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Take up all work."""
+        """Start all background tasks."""
         work = {
             "settings": self._read_settings(),
             "pchannels": self.pchannels.run(),
@@ -97,7 +97,7 @@ class CoordinatorTerm:
         ]
 
     async def stop(self) -> None:
-        """Lay all work down; streams of clients end."""
+        """End the clients' streams and stop all background tasks."""
         self.publisher.end()
         await cancel_and_wait(*self._tasks)
 
@@ -117,7 +117,7 @@ class CoordinatorTerm:
             self._gauges(is_over=True)
 
     def _gauges(self, *, is_over: bool = False) -> None:
-        """How things are; what nobody leads any more is 0."""
+        """Update the gauges. Those that only a leading coordinator knows are 0 after the term."""
         gauge = self._context.observer.gauge
         gauge(Gauge.STREAM_LEADER, not is_over and self.may_decide())
         gauge(Gauge.STREAM_FOLLOWERS, self.publisher.streams)
@@ -131,7 +131,7 @@ class CoordinatorTerm:
                 gauge(name, 0 if is_over else count[value], **{label: value})
 
     async def _read_settings(self) -> None:
-        """What people have decided before; until it is read the defaults hold."""
+        """Load the stored policy and the feature level. The defaults apply until that succeeds."""
         backoff = Backoff(self._runtime)
         while True:
             try:

@@ -1,17 +1,19 @@
-"""Admission: may this batch be written, and what was a repeat answered with?
+"""Admission decides whether a batch may be written, and how to respond to a repeat.
 
-Everything here judges the fold *as sequenced*, and changes nothing.
+Every decision rests on the fold with all *sequenced* batches applied, acknowledged or not. Nothing
+here changes the fold.
 
-- [C4] A repeat gets the first result before anything else is judged: size, channel, transaction, rate. (Limits may have
-  changed since; a batch that is in the log must not be refused.)
-- [C5] To admit, do all of this without an await: ``judge``, take ticks and the writer's ``next_seq``, ``data_facts``,
-  ``fold.apply``, ``writer.submit_many``.
-- [C6] An answer that rests on what is not acknowledged yet waits until it is.
-- [C7] A refusal for good by what is *not* in the fold is given after a proof of ownership begun since the batch came. (A
-  replaced owner has not seen the channel or the batches of its successor. The client would use the sequence again, and
-  the next batch would be answered as a repeat.)
-- [C8] An unknown anonymous producer that was granted at or below ``forgotten_tick`` is ``EXPIRED``: it may be one that was
-  forgotten. One granted above it was never in the log.
+- [C4] A repeat gets its first result before the size, channel, transaction or rate is checked.
+  Limits may have changed since, and a batch that is in the log must not be refused.
+- [C5] To admit a batch, do all of this without an await: call ``judge``, take the ticks and the
+  writer's ``next_seq``, and call ``data_meta``, ``fold.apply`` and ``writer.submit_many``.
+- [C6] A response that depends on unacknowledged batches waits until they are acknowledged.
+- [C7] A final refusal that rests on something *missing* from the fold needs a proof of ownership
+  that began after the batch arrived. A replaced leader has not seen its successor's channels or
+  batches. If it refused, the client would reuse the sequence number, and the next batch would be
+  mistaken for a repeat.
+- [C8] An unknown anonymous producer whose id was granted at or below ``forgotten_tick`` is
+  ``EXPIRED``, because it may have been forgotten. One granted later was never in the log.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from woodpecker.streaming.core.tables.transactions import Txn
 from woodpecker.streaming.settings import StreamSettings
 
 MIN_KEEP_ALIVE_MS, MAX_KEEP_ALIVE_MS = 1_000, 60_000
-ENTRY_BYTES = 64  # what an entry costs the writer's queue beside its bytes
+ENTRY_BYTES = 64  # the overhead of one entry in the writer's queue
 TABLE_FULL_MS = 1_000
 PRESSED_MS = 100
 TRUE_FOR_EVER = frozenset(
@@ -37,7 +39,7 @@ TRUE_FOR_EVER = frozenset(
 
 
 class Asked(Struct, frozen=True, kw_only=True):
-    """A batch as a producer sent it (frames.Batch), with the session it came on."""
+    """A batch as the producer sent it (``frames.Batch``), with the identity of its session."""
 
     producer: str
     epoch: int  # 0: anonymous
@@ -57,35 +59,40 @@ class Asked(Struct, frozen=True, kw_only=True):
 
 
 class Pressure(Struct, frozen=True, kw_only=True):
-    """What else speaks against a batch now."""
+    """The back-pressure and quota state that may keep a valid batch out for now."""
 
     is_rejecting: bool = False  # the rate is REJECT
-    room_bytes: int = 1 << 62  # left in the queue; ends of transactions use the control share
+    room_bytes: int = 1 << 62  # free in the queue; commits and aborts use the control share
     control_room_bytes: int = 1 << 62
-    refusal: Refusal | None = None  # by a quota
+    refusal: Refusal | None = None  # set if a quota is exceeded
 
 
 class Admit(Struct, frozen=True, kw_only=True):
-    """Write it: ``data_facts`` makes its facts."""
+    """The decision to write the batch. ``data_meta`` builds its metadata."""
 
-    data: Data  # ``txn`` and ``entries`` are filled in by ``data_facts``
+    data: Data  # ``data_meta`` fills in ``txn``
     vcid: int
     count: int  # entries of the log batch: one if it has no messages
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repeat:
-    """It was written before. Answer with ``result`` once everything below ``result.end`` is acknowledged."""
+    """The batch was written before.
+
+    Respond with ``result`` once everything below ``result.end`` is acknowledged.
+    """
 
     result: Result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refuse:
-    """Do not write it. Answer once everything below ``rests_on`` is acknowledged (0: at once) [C6].
+    """The decision not to write the batch.
 
-    ``needs_proof``: and after a proof of ownership begun since the batch came: an owner of the past, whose
-    tables end earlier, must not refuse for good [C7]. If the writer ends or the proof fails: MOVED.
+    Respond once everything below ``rests_on`` is acknowledged, or at once if that is 0 [C6]. If
+    ``needs_proof`` is set, also wait for a proof of ownership that began after the batch arrived,
+    because a replaced leader with outdated tables must not give a final refusal [C7]. If the writer
+    ends or the proof fails, respond with MOVED.
     """
 
     refusal: Refusal
@@ -93,16 +100,16 @@ class Refuse:
 
     @property
     def needs_proof(self) -> bool:
-        """Whether an owner of the past could be wrong: it says what is not in the log, or not yet."""
+        """Whether a replaced leader could be wrong here, because it lacks the end of the log."""
         return self.rests_on > 0 and self.refusal.kind not in TRUE_FOR_EVER
 
 
 def judge(
     fold: Fold, asked: Asked, *, tick: int, pressure: Pressure, settings: StreamSettings
 ) -> Admit | Repeat | Refuse:
-    """Judge one batch that came to the serving owner at the right term and incarnation.
+    """Validate a batch that reached the serving leader with the right term and incarnation.
 
-    The session comes first: a repeat shares the first result, whatever else has changed since [C4].
+    The session is checked first, so a repeat gets its first result whatever has changed since [C4].
 
     Args:
         tick: the tick that the batch's first entry would get now (``Ticks.first``).
@@ -133,7 +140,7 @@ def _resting(fold: Fold, refusal: Refusal) -> Refuse:
 
 
 def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
-    """Judge by a session that is there; None: this is its next batch."""
+    """Check a batch against its existing session. Return None if it is the next batch."""
     who = f"producer {asked.producer!r}"
     if asked.epoch > session.epoch:
         return Refusal(
@@ -161,9 +168,9 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
 
 
 def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
-    """Judge without a session; None: this batch may introduce it.
+    """Check a batch that has no session. Return None if it may start one.
 
-    An id granted after all that was forgotten was never in the log: nothing of it was written.
+    An id that was granted after every forgotten session has never written anything (C8).
     """
     who = f"producer {asked.producer!r}"
     if asked.epoch > 0 or asked.grant_tick <= fold.sessions.forgotten_tick:
@@ -198,7 +205,7 @@ def _gap(asked: Asked, expected: int) -> Refusal:
 
 
 def gone(vcid: int) -> Refusal:
-    """The refusal of what names a channel that is not there (any more)."""
+    """Return the refusal for a request that names a channel which does not exist."""
     return Refusal(
         kind=ErrorCode.GONE,
         message=f"channel {vcid} was deleted, and its name with it; create_channel() makes a new one",
@@ -206,7 +213,7 @@ def gone(vcid: int) -> Refusal:
 
 
 def too_large(size_bytes: int, largest_bytes: int, settings: StreamSettings) -> Refusal | None:
-    """Of a batch of so many bytes with such a largest message, whether it is to be written or not."""
+    """Return a refusal if a batch or its largest message is too large, even an ephemeral one."""
     if largest_bytes <= settings.message_max_bytes and size_bytes <= settings.batch_max_bytes:
         return None
     return _invalid(
@@ -216,7 +223,7 @@ def too_large(size_bytes: int, largest_bytes: int, settings: StreamSettings) -> 
 
 
 def _malformed(asked: Asked, settings: StreamSettings) -> Refusal | None:
-    """What makes no sense whatever the state is."""
+    """Return a refusal if the batch is invalid regardless of the state of the fold."""
     large = too_large(asked.size_bytes, asked.largest_bytes, settings)
     if large is not None:
         return large
@@ -243,7 +250,7 @@ def _invalid(message: str) -> Refusal:
 
 
 def _transaction(fold: Fold, asked: Asked, settings: StreamSettings) -> Txn | Refusal | None:
-    """The open transaction that the batch goes on with; None: it begins one."""
+    """Return the open transaction that the batch continues, None if it begins one, or a refusal."""
     session = fold.sessions.get(asked.producer)
     if asked.begin:
         refused = _may_begin(fold, session, asked, settings)
@@ -273,7 +280,7 @@ def _transaction(fold: Fold, asked: Asked, settings: StreamSettings) -> Txn | Re
 
 
 def open_txn(fold: Fold, producer: str, number: int) -> int | None:
-    """Id of the open transaction that a producer calls ``number``, or None."""
+    """Return the id of the producer's open transaction with this ``number``, or None."""
     session = fold.sessions.get(producer)
     for txn_id in () if session is None else session.open:
         if fold.open[txn_id].number == number:
@@ -301,7 +308,7 @@ def _may_begin(
 
 
 def _not_open(session: Session | None, asked: Asked) -> Refusal:
-    """Why a transaction cannot be gone on with."""
+    """Return the refusal for a batch whose transaction is not open."""
     number = asked.number
     if session is None or number > session.last_number:
         return _invalid(f"transaction {number} was never begun")
@@ -320,7 +327,11 @@ def _not_open(session: Session | None, asked: Asked) -> Refusal:
 
 
 def _pressed(asked: Asked, pressure: Pressure) -> Refusal | None:
-    """Ends of transactions pass in every state: they free what others wait for."""
+    """Return a refusal if a quota or back-pressure keeps the batch out.
+
+    A commit or abort without messages needs only room in the control share, because ending a
+    transaction frees what others wait for.
+    """
     is_end = (asked.commit or asked.abort) and not asked.count
     if pressure.refusal is not None and not is_end:
         return pressure.refusal
@@ -356,11 +367,11 @@ def _admit(asked: Asked, txn: Txn | None, settings: StreamSettings) -> Admit:
     return Admit(data=data, vcid=asked.vcid, count=max(asked.count, 1))
 
 
-# ---------------------------------------------------------------------------- making facts
+# ------------------------------------------------------------------------- building metadata
 
 
 def data_meta(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
-    """The facts of an admitted batch, at the fold's next seq."""
+    """Return the metadata of an admitted batch at the fold's next seq."""
     data = admit.data
     if data.begin:
         data = structs.replace(data, txn=fold.next_seq)
@@ -373,7 +384,7 @@ def data_meta(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
 def meta_of(
     fold: Fold, body: Body, *, tick: int, limit: int, term: int = 0, vcid: int = 0, count: int = 1
 ) -> BatchMeta:
-    """The facts of a batch at the fold's next seq. ``term`` 0: the fold's."""
+    """Return the metadata of a batch at the fold's next seq. ``term`` defaults to the fold's."""
     column = StreamColumn(
         term=term or fold.term,
         limit=limit,

@@ -1,12 +1,15 @@
-"""Assembly: from batches of a pchannel's log to what one channel delivers.
+"""Assembles the batches of a pchannel's log into the messages that one channel delivers.
 
-One order: effective positions. A batch outside of transactions is delivered where it stands; a
-transaction whole, where its commit stands.
+Messages are ordered by their effective position. A batch outside a transaction is delivered at its
+own position. A transaction is delivered whole, at the position of its commit.
 
-- [C16] Reading begins at ``low``, the first seq of the oldest open transaction. What has an effective position below the start is
-  suppressed, by that position alone. (By its own seq the body of a transaction would be lost, by ticks doubled.)
-- [C17] Verdicts are the fold's, taken from records alone, never from a clock.
-- A transaction whose beginning lies before all that is read is dropped whole. A count that differs is corruption.
+- [C16] Reading begins at ``low``, the first seq of the oldest open transaction. A message is
+  suppressed only if its effective position is below the start. Filtering by its own seq would lose
+  the body of a transaction, and filtering by tick would deliver it twice.
+- [C17] Transactions get the same verdicts as in the fold, from records alone and never from a
+  clock.
+- A transaction that began before the first batch read is dropped whole. A commit whose message
+  count differs from what was read is corruption.
 """
 
 from __future__ import annotations
@@ -35,18 +38,20 @@ Content = TypeVar("Content")
 
 
 class Piece(Struct, Generic[Content], frozen=True, kw_only=True):
-    """Messages of one log batch. ``content`` None: not held; read the batch at ``facts.seq`` again."""
+    """The messages of one log batch. If ``content`` is None, reread the batch at ``meta.seq``."""
 
     meta: BatchMeta
     content: Content | None
 
 
 class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
-    """What is delivered at once, all or nothing.
+    """Messages that are delivered together, all or nothing.
 
-    Plain: message i has position (seq + i, 0) and tick + i. Of a transaction or a record batch of Kafka: (seq, i),
-    and all have ``tick``. Joined: one message at (seq, 0), its payload all payloads in order, key, type and properties those
-    of the first. Messages before ``skip`` are below the start: not delivered.
+    In a plain batch, message i has the position (seq + i, 0) and the tick ``tick + i``. In a
+    transaction or a Kafka record batch, it has the position (seq, i), and all messages share
+    ``tick``. A joined delivery is one message at (seq, 0). Its payload is all payloads in order,
+    and it has the key, type and properties of the first. The first ``skip`` messages are below the
+    start and are not delivered.
     """
 
     pieces: tuple[Piece[Content], ...]
@@ -60,21 +65,21 @@ class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
     skip: int = 0
 
     def position(self, index: int) -> Position:
-        """Of its message ``index``."""
+        """Return the position of the message at ``index``."""
         if self.is_txn:
             return Position(self.seq, index, self.tick, self.low, self.term)
         return Position(self.seq + index, 0, self.tick + index, self.low, self.term)
 
     @property
     def end(self) -> Position:
-        """Position after its last message."""
+        """The position after its last message."""
         last = self.position(self.count - 1)
         return Position(last.seq, last.index + 1, last.tick, last.low, last.term)
 
 
 @dataclass(slots=True, kw_only=True)
 class _Open(Generic[Content]):
-    """A transaction not yet decided, as far as it was read."""
+    """The part of an undecided transaction that has been read so far."""
 
     producer: str
     pieces: list[Piece[Content]] = field(default_factory=list)
@@ -83,19 +88,21 @@ class _Open(Generic[Content]):
 
 
 class Assembly(Generic[Content]):
-    """One consumer's view of one channel, from position ``start`` on.
+    """Builds one consumer's deliveries from one channel, from the position ``start`` on.
 
-    Feed it the batches of the pchannel from ``read_from`` on, in order; ``pass_over`` those of other channels.
+    Feed it the batches of the pchannel in order, from ``read_from`` on. Those of other channels can
+    be skipped with ``pass_over``.
 
     Attributes:
-        next_seq: seq of the next batch to feed.
-        is_gone: the channel's Delete was fed: nothing follows.
-        held_bytes: of contents held for open transactions, at most ``assembly_bytes``.
-        cut: transactions dropped because their begin lies before ``read_from``, though not below the start.
+        next_seq: the seq of the next batch to feed.
+        is_gone: whether the channel's Delete was fed, after which nothing is delivered.
+        held_bytes: the size of the content held for open transactions, at most ``assembly_bytes``.
+        cut: the number of transactions that committed at or after the start, but were dropped
+            because they began before ``read_from``.
     """
 
     def __init__(self, vcid: int, *, start: Position, read_from: int, assembly_bytes: int) -> None:
-        """Args: read_from: seq of the first batch that is fed: ``low`` of the start, or where the log begins."""
+        """Begin at the seq ``read_from``, which is the start's ``low`` or the log's first seq."""
         self.next_seq = read_from
         self.is_gone = False
         self.held_bytes = 0
@@ -107,10 +114,11 @@ class Assembly(Generic[Content]):
         self._open: dict[int, _Open[Content]] = {}
 
     def feed(self, meta: BatchMeta, content: Content | None) -> Delivery[Content] | None:
-        """Take the next batch; what it makes deliverable.
+        """Process the next batch, and return the delivery that it completes, if any.
 
-        ``content`` None: only facts were read; the piece is delivered so.
-        Raises: Corrupt: batches out of order, or a commit whose count differs from its bodies.
+        If only the metadata was read, ``content`` is None and the piece is delivered without it.
+
+        Raises: Corrupt: a batch is out of order, or a commit's count differs from the messages.
         """
         if meta.seq != self.next_seq:
             raise Corrupt(
@@ -120,7 +128,8 @@ class Assembly(Generic[Content]):
         self.next_seq = meta.end
         column, body = meta.column, meta.column.body
         match body:
-            case Grant(producer=producer):  # of the whole pchannel
+            # A grant applies to the whole pchannel.
+            case Grant(producer=producer):
                 for txn in [id_ for id_, one in self._open.items() if one.producer == producer]:
                     self._drop(txn)
             case AbortTxn(txn=txn):
@@ -142,7 +151,7 @@ class Assembly(Generic[Content]):
         return None
 
     def pass_over(self, seq: int) -> None:
-        """Batches below ``seq`` that were not fed are of other channels, and no Grants."""
+        """Skip to ``seq``. The skipped batches must be of other channels, and not be Grants."""
         # This runs for every slot that a reader passes, and max() would be much slower.
         if seq > self.next_seq:  # noqa: PLR1730
             self.next_seq = seq
@@ -172,7 +181,8 @@ class Assembly(Generic[Content]):
         if data.begin:
             self._open[data.txn] = _Open(producer=data.producer)
         txn = self._open.get(data.txn)
-        if txn is None:  # decided before, or begun before what was read
+        # The transaction is already decided, or it began before the first batch that was read.
+        if txn is None:
             is_cut = data.commit and data.txn < self._read_from
             self.cut += is_cut and Position(meta.end - 1) >= self._start
             return None
@@ -229,7 +239,7 @@ class Assembly(Generic[Content]):
 
     @property
     def next(self) -> Position:
-        """Everything below it was delivered (or is not this channel's): where to resume, with its ``low``."""
+        """The position at which to resume, with its ``low``. All below it has been handled."""
         low = next(iter(self._open), self.next_seq)
         if self.next_seq > self._start.seq:
             return Position(self.next_seq, low=low)
@@ -251,14 +261,14 @@ def plain_delivery(meta: BatchMeta, content: Content | None, skip: int = 0) -> D
 
 
 def read_from(start: Position, *, earliest: int) -> int:
-    """Where reading begins for a start at position ``start`` of a log that is kept from ``earliest`` on.
+    """Return the seq at which to begin reading for ``start``, in a log kept from ``earliest`` on.
 
-    Without its ``low`` read the column of the batch at ``start.seq`` first and take that one's: it is
-    ``low`` for every position in the batch.
+    If ``start`` has no ``low``, first read the column of the batch at ``start.seq`` and use its
+    ``low``, which holds for every position in that batch.
     """
     return max(earliest, start.low if start.low >= 0 else start.seq)
 
 
 def join(payloads: Sequence[bytes]) -> bytes:
-    """The payload of a joined message."""
+    """Return the payload of a joined message."""
     return b"".join(payloads)

@@ -1,16 +1,19 @@
-"""The machine that brings one pchannel to an owner, and to the next one. Pure.
+"""The pure state machine that assigns one pchannel to a node, and later to the next one.
 
-``step`` looks at the durable record, at what the nodes say, and at a little memory that every coordinator
-begins empty, and says the one thing to do next. It is asked again after that was done, and whenever
-something has changed; so a crash anywhere is repaired by whoever asks it next.
+``step`` returns the next action. Its inputs are the durable record, the reports of the nodes, and a
+small memory that is empty in every new coordinator. It is called again after each action and
+whenever something changes, so the next call repairs a crash at any point.
 
-    UNASSIGNED -> ASSIGNING(term + 1) -> ASSIGNED(same term)      from both, on loss -> ASSIGNING(term + 1)
+    UNASSIGNED -> ASSIGNING(term + 1) -> ASSIGNED(same term)
+    ASSIGNING or ASSIGNED, when the leader is lost -> ASSIGNING(term + 1)
 
-* The record is written **before** any node is told: ``Ask`` and ``Release`` only speak of what it shows.
-* A planned move lets the new owner load first, then releases the old one, then asks the new one to serve. An
-  unplanned one asks at once: the fence of the log needs nobody's leave.
-* No deadline ends an opening that moves; one that stands still for ``open_stall_ms`` goes elsewhere.
-* Three failed openings in a row: pauses, ever longer, to a minute.
+* The record is written **before** any node is notified. ``Ask`` and ``Release`` refer only to what
+  the record shows.
+* A planned move lets the new leader load first, then releases the old one, and then asks the new
+  one to serve. An unplanned move asks at once, because fencing the log needs nobody's consent.
+* An opening that makes progress has no deadline. If it stalls for ``open_stall_ms``, the pchannel
+  goes to another node.
+* After three failed openings in a row, the attempts are spaced by pauses that grow to a minute.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ A_FIT_NODE = "a node that may serve it"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Of the machine; milliseconds."""
+    """The timeouts of the state machine, in milliseconds."""
 
     session_ttl_ms: float
     release_timeout_ms: float
@@ -47,7 +50,7 @@ class Timing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeLife:
-    """One life of a node, and where it is."""
+    """One incarnation of a node, and its address."""
 
     node: str
     incarnation: str
@@ -56,9 +59,11 @@ class NodeLife:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerObservation:
-    """What is known of one owner, present or former, concerning this pchannel.
+    """What the coordinator knows about one present or former leader of this pchannel.
 
-    ``status``: the newest word of that life about it; None: it has none, or was never heard.
+    Attributes:
+        status: that incarnation's newest report on the pchannel. It is None if the node does not
+            have the pchannel or has never reported.
     """
 
     standing: NodeHealth
@@ -68,14 +73,16 @@ class OwnerObservation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """What bears on one pchannel now.
+    """The current observations that matter for one pchannel.
 
     Attributes:
-        choose: a fit node that is none of these, where it burdens least; None: there is none.
-        others: nodes that are heard and hold it, with the terms they tell; the owner may be among them.
-        leave: the owner is to be left (it drains).
-        move_to: somebody wants it there.
-        is_reported: a client could not use the owner at the record's term.
+        choose: returns the eligible node, other than the given ones, on which the pchannel adds the
+            least load, or None if there is none.
+        others: the responding nodes that hold the pchannel, with the terms that they report. The
+            leader may be among them.
+        leave: whether the pchannel should leave its node, which is draining.
+        move_to: the node to which a move was requested.
+        is_reported: whether a client could not use the leader at the record's term.
     """
 
     now_ms: float
@@ -91,7 +98,10 @@ class View:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
-    """What one coordinator remembers of one pchannel between steps; times None: not yet in this term."""
+    """What a coordinator remembers about one pchannel between steps.
+
+    A time is None if the event has not happened in this term.
+    """
 
     term: int = -1
     moved_ms: float = 0.0  # the opening last moved, or the term was first seen
@@ -108,31 +118,34 @@ class Memory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Write:
-    """Write this record by compare-and-swap."""
+    """The action of writing this record by compare-and-swap."""
 
     record: PchannelRecord
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ask:
-    """Ask the record's owner to serve."""
+    """The action of asking the node that the record names to serve the pchannel."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
-    """Ask these to give it up; nobody waits for their answers."""
+    """The action of asking these nodes to release the pchannel, without waiting for responses."""
 
     owners: tuple[Owner, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reread:
-    """Somebody knows of a newer record."""
+    """The action of reloading the record, because a node knows of a newer one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wait:
-    """Nothing is to be done before something changes, or until ``until_ms``. ``whom``: for people."""
+    """There is nothing to do until something changes, or until ``until_ms``.
+
+    ``whom`` tells an operator what the pchannel is waiting for.
+    """
 
     whom: str = ""
     until_ms: float | None = None
@@ -225,7 +238,7 @@ def _entry(name: str, owner: Owner, *, serving: bool) -> MapEntry:
 
 
 def _observed(record: PchannelRecord, memory: Memory, view: View) -> Memory:
-    """The memory after a look: of a new term it begins anew, but for its failures."""
+    """Return the memory after an observation. A new term resets it, except for its failures."""
     now_ms = view.now_ms
     if memory.term != record.term:
         memory = Memory(

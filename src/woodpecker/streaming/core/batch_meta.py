@@ -1,7 +1,7 @@
-"""What one log batch says of itself: the stream column, and its place in the log.
+"""Batch metadata: the stream column of a log batch, and the batch's position in the log.
 
-Everything an owner or a reader decides, it decides from these facts; payloads are not looked at. Ticks
-of a batch's entries follow one another: entry i has ``tick + i``.
+Leaders and readers make all their decisions from this metadata, and never from payloads. The
+entries of a batch have consecutive ticks: entry i has ``tick + i``.
 """
 
 from __future__ import annotations
@@ -18,37 +18,37 @@ NO_OFFSET = -1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableLimits:
-    """Limits that shape the tables of a fold. They travel in term records: every fold obeys the same ones."""
+    """Limits on the tables of a fold. Term records carry them, so all folds use the same ones."""
 
     sessions: int = 65_536
-    session_forget_us: int = 24 * 3_600_000_000  # without a batch: forgotten
-    session_young_us: int = 15 * 60_000_000  # younger ones make no room for others
+    session_forget_us: int = 24 * 3_600_000_000  # a session idle for this long is forgotten
+    session_young_us: int = 15 * 60_000_000  # younger sessions are not evicted to make room
 
 
 # ------------------------------------------------------------------------------ kinds of batches
 
 
 class Data(Struct, frozen=True, kw_only=True):
-    """Messages of one producer in one channel, of at most one transaction."""
+    """Messages from one producer to one channel, which belong to at most one transaction."""
 
     producer: str
-    epoch: int  # 0: anonymous; else the seq of the Grant
+    epoch: int  # 0 for an anonymous producer, otherwise the seq of its Grant
     sequence: int
     size_bytes: int = 0  # of payloads, keys and properties
     txn: int = NO_TXN  # seq of the transaction's first entry
-    number: int = -1  # of the transaction, the producer's
+    number: int = -1  # the producer's own number for the transaction
     begin: bool = False
     commit: bool = False
     abort: bool = False
     join: bool = False  # with commit: all payloads are one message
-    hollow: bool = False  # its only entry is no message
-    entries: int = 0  # with commit: messages of the whole transaction
+    hollow: bool = False  # its only entry is a placeholder and not a message
+    entries: int = 0  # with commit: the number of messages in the whole transaction
     keep_alive_ms: int = 0  # with begin
-    type: str = ""  # of all messages that do not name their own
+    type: str = ""  # the type of all messages that have none of their own
 
 
 class Term(Struct, frozen=True, kw_only=True):
-    """A new owner, or the same one anew."""
+    """Starts a term, under a new leader or again under the same one."""
 
     incarnation: str
     features: int = 1
@@ -56,15 +56,15 @@ class Term(Struct, frozen=True, kw_only=True):
 
 
 class Close(Struct, frozen=True, kw_only=True):
-    """The owner leaves; the column's limit is exact."""
+    """Marks that the leader shut down cleanly. The tick limit in its column is exact."""
 
 
 class Limit(Struct, frozen=True, kw_only=True):
-    """Only moves the tick limit."""
+    """Moves the tick limit and does nothing else."""
 
 
 class Create(Struct, frozen=True, kw_only=True):
-    """The channel ``vcid`` begins."""
+    """Creates the channel ``vcid``."""
 
     name: str
     retention_age_s: int | None = None
@@ -72,30 +72,36 @@ class Create(Struct, frozen=True, kw_only=True):
 
 
 class Delete(Struct, frozen=True, kw_only=True):
-    """The channel ``vcid`` ends; its open transactions are aborted."""
+    """Deletes the channel ``vcid`` and aborts its open transactions."""
 
 
 class Trim(Struct, frozen=True, kw_only=True):
-    """What the channel ``vcid`` delivered below the seq ``before`` is hidden."""
+    """Hides what the channel ``vcid`` delivered below the seq ``before``."""
 
     before: int
 
 
 class Grant(Struct, frozen=True, kw_only=True):
-    """A named producer's next epoch: the seq of this batch. Aborts the open transactions of older ones."""
+    """Gives a named producer its next epoch, which is the seq of this batch (C9).
+
+    It aborts the open transactions of the producer's older epochs.
+    """
 
     producer: str
 
 
 class AbortTxn(Struct, frozen=True, kw_only=True):
-    """The owner gives a transaction up; the column's vcid is the transaction's."""
+    """Aborts a transaction on the leader's decision. The column's vcid is the transaction's."""
 
     txn: int
     reason: str
 
 
 class Broadcast(Struct, frozen=True, kw_only=True):
-    """One broadcast on the channel ``vcid``: delivered like a message. ``floor``: lowest unfinished id."""
+    """One broadcast on the channel ``vcid``, which is delivered like a message.
+
+    ``floor`` is the lowest id of an unfinished broadcast.
+    """
 
     id: int
     floor: int
@@ -103,35 +109,42 @@ class Broadcast(Struct, frozen=True, kw_only=True):
 
 
 class Null(Struct, frozen=True, kw_only=True):
-    """Nothing. Also what becomes of a kind that a later version added and that may be passed over."""
+    """Does nothing. It also stands for a kind from a later version that may safely be skipped."""
 
 
 class Records(Struct, frozen=True, kw_only=True):
-    """One record batch of a Kafka producer, as it was sent: one entry, ``count`` messages in the channel ``vcid``."""
+    """One record batch of a Kafka producer, stored as it was sent.
+
+    It is one log entry, and holds ``count`` messages of the channel ``vcid``.
+    """
 
     count: int
     size_bytes: int
     newest_ms: int  # newest create time in it
-    producer: int = -1  # id; -1: none, and no session
+    producer: int = -1  # the producer id, or -1 if there is none and therefore no session
     epoch: int = -1
     sequence: int = -1  # of its first record
 
 
 class Cut(Struct, frozen=True, kw_only=True):
-    """Kafka readers see the channel ``vcid`` from ``offset`` on, ours from the batch that holds it: ``before``."""
+    """Moves the start of the channel ``vcid`` forward.
+
+    Kafka readers see the channel from ``offset`` on. Native readers see it from the seq ``before``,
+    which is that of the batch that holds this offset.
+    """
 
     before: int  # seq
     offset: int
 
 
 class Keep(Struct, frozen=True, kw_only=True):
-    """The channel ``vcid`` keeps messages for so long from now on; None: for ever."""
+    """Sets the retention age of the channel ``vcid``. None keeps its messages forever."""
 
     retention_age_s: int | None
 
 
 class Commit(Struct, frozen=True, kw_only=True):
-    """Offsets that a consumer group has committed, by vcid; they may be of channels in other logs."""
+    """The offsets that a consumer group committed, by vcid. The channels may be in other logs."""
 
     group: str
     offsets: tuple[tuple[int, Committed], ...]
@@ -150,7 +163,7 @@ class Rebalance(Struct, frozen=True, kw_only=True):
 
 
 class Forget(Struct, frozen=True, kw_only=True):
-    """A group's offsets of these vcids go; without any, the whole group."""
+    """Deletes a group's offsets for these vcids, or the whole group if no vcid is given."""
 
     group: str
     vcids: tuple[int, ...] = ()
@@ -177,20 +190,22 @@ Body = (
 )  # fmt: skip
 
 
-# --------------------------------------------------------------------------- columns, and facts
+# ------------------------------------------------------------------------- columns and metadata
 
 
 class StreamColumn(Struct, frozen=True, kw_only=True):
     """The stream column of a log batch.
 
     Attributes:
-        term: of the owner that wrote it.
-        limit: un-persisted ticks stay below it, until a batch with another limit is acknowledged.
-        low: first seq of the oldest transaction open before this batch, else its own first seq. Reading from
-            there shows whole everything delivered at or after this batch.
-        vcid: the channel it belongs to; 0: none.
-        offset: of the first message that it delivers in its channel; -1: it delivers none, or nobody counts yet
-            (``core/offsets.py``).
+        term: the term of the leader that wrote the batch.
+        limit: ticks that are not in the log stay below this, until a batch with another limit is
+            acknowledged (C14).
+        low: the first seq of the oldest transaction that was open before this batch, or else the
+            batch's own first seq. Reading from there yields, complete, everything that is delivered
+            at or after this batch.
+        vcid: the channel that the batch belongs to, or 0 for none.
+        offset: the offset of the first message that the batch delivers in its channel. It is -1 if
+            the batch delivers none, or if offsets are not counted yet (``core/offsets.py``).
     """
 
     term: int
@@ -216,18 +231,18 @@ class BatchMeta(Struct, frozen=True, kw_only=True):
 
     @property
     def last_tick(self) -> int:
-        """Tick of its last entry."""
+        """The tick of its last entry."""
         return self.tick + self.count - 1
 
     @property
     def size_bytes(self) -> int:
-        """Of the messages it brings; of broadcasts 0."""
+        """The size of its messages. A broadcast counts as 0."""
         body = self.column.body
         return body.size_bytes if isinstance(body, Data | Records) else 0
 
     @property
     def messages(self) -> int:
-        """How many it brings: delivered at once, or with their transaction."""
+        """The number of its messages, whether delivered at once or with their transaction."""
         match self.column.body:
             case Data(hollow=hollow):
                 return 0 if hollow else self.count

@@ -1,13 +1,15 @@
-"""Which streaming nodes live, as one coordinator sees it (pure).
+"""The pure rules by which a coordinator decides which streaming nodes are alive.
 
-A node lives while its record changes or its Status stream speaks. A session that has lapsed says little: the
-node is asked directly, and only one that cannot be reached either is GONE. A process that was replaced by
-another of its name, has said goodbye, or whose address refuses connections, is GONE at once, and soon if other members do
-not reach it either (``hearing.py``). When more than half of the nodes are unheard it is more likely we who hear nothing:
-a ttl passes, and each is asked again, before anybody is believed dead.
-After an outage of the metadata store all sessions begin anew.
+A node is alive while its record changes or its Status stream delivers frames. An expired session is
+not enough to declare it GONE: a direct attempt to reach it must fail too. A process is GONE at once
+if another has taken its name, if it has shut down cleanly, or if its address refuses connections.
+It is GONE soon if the other members cannot reach it either (``core/reachability.py``).
 
-All times are of the coordinator's own monotonic clock, milliseconds.
+If more than half of the nodes stop responding, the coordinator itself is probably cut off. It then
+waits for one ttl and tries each node again before it declares any of them GONE. After an outage of
+the metadata store, the timeouts of all sessions restart.
+
+All times are milliseconds on the coordinator's own monotonic clock.
 """
 
 from __future__ import annotations
@@ -20,28 +22,33 @@ from types import MappingProxyType
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
 from woodpecker.streaming.core.records import NodeRecord
 
-HEARD_MS = 3_000.0  # a Status stream beats each second
-LONG_UNHEARD_MS = 5_000.0  # who is lost together with others is unheard together with them by then
-NEWS_MS = 60_000.0  # who has gone often comes back soon
+HEARD_MS = 3_000.0  # a Status stream sends a frame every second
+# Nodes that are lost together have all been noticed as unresponsive after this time.
+LONG_UNHEARD_MS = 5_000.0
+# Poll at the usual rate for this long after a change, because a lost node often returns soon.
+NEWS_MS = 60_000.0
 LOOKS_PER_TTL = 3
 CLOCK_LIMIT_US = 5 * 60_000_000
 
 
 class NodeHealth(StrEnum):
-    """Of one life of a node."""
+    """The coordinator's verdict on one incarnation of a node."""
 
     LIVE = "live"
-    UNSURE = "unsure"  # silent, and not yet asked, or too many are
+    UNSURE = "unsure"  # unresponsive, but not probed yet, or one of too many such nodes
     GONE = "gone"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """What is known of one node. Times None: never.
+    """What the coordinator knows about one node. A time is None if the event has not happened.
 
-    ``heard_ms``: of the newest Status frame of this incarnation. ``unreached_ms``: when the newest attempt
-    began that has failed. ``missed_ms``: since when it is tried in vain. ``lapsed_ms``: since when the session counts as lapsed. ``buried``: it was judged
-    GONE and has not been seen to live since.
+    Attributes:
+        heard_ms: when the newest Status frame of this incarnation arrived.
+        unreached_ms: when the newest failed attempt to reach the node began.
+        missed_ms: since when the attempts to reach it have been failing.
+        lapsed_ms: since when its session has counted as expired.
+        buried: whether it was declared GONE and has not been seen alive since.
     """
 
     record: NodeRecord
@@ -51,27 +58,29 @@ class Node:
     missed_ms: float | None = None
     lapsed_ms: float | None = None
     buried: bool = False
-    deserted: bool = False  # its address refuses connections, or nobody hears it
+    deserted: bool = False  # its address refuses connections, or no member reaches it
     clock_off_us: int = 0
 
     def is_heard(self, now_ms: float) -> bool:
-        """Whether its Status stream speaks."""
+        """Return whether its Status stream has delivered a frame recently."""
         return self.heard_ms is not None and now_ms - self.heard_ms < HEARD_MS
 
     def missed_for_ms(self, now_ms: float) -> float:
-        """For how long it was tried in vain."""
+        """Return how long the attempts to reach it have been failing."""
         return 0.0 if self.missed_ms is None else now_ms - self.missed_ms
 
     def ttl_ms(self, usual_ms: float) -> float:
-        """For how long its record may stand still."""
+        """Return how long its record may stay unchanged before the session expires."""
         return max(usual_ms, self.record.ttl_ms)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fleet:
-    """All nodes, and since when too many of them are silent (None: they are not).
+    """What the coordinator knows about all nodes.
 
-    ``is_read``: their records were read once. Before, a node that is not here is not gone: nobody has looked.
+    Attributes:
+        mass_ms: since when too many nodes have been unresponsive, or None if that is not the case.
+        is_read: whether the records have been read once. Until then, a missing node is not GONE.
     """
 
     nodes: Mapping[str, Node] = field(default_factory=dict)
@@ -79,7 +88,7 @@ class Fleet:
     is_read: bool = False
 
     def standing(self, node: str, incarnation: str, now_ms: float, ttl_ms: float) -> NodeHealth:
-        """Of one life of a node."""
+        """Return the health of one incarnation of a node."""
         if not self.is_read:
             return NodeHealth.UNSURE
         seen = self.nodes.get(node)
@@ -100,7 +109,7 @@ class Fleet:
         return NodeHealth.GONE if is_asked else NodeHealth.UNSURE
 
     def is_fit(self, node: str, now_ms: float, level: int) -> bool:
-        """Whether the node may be given something new; ``level``: of the features in force."""
+        """Return whether the node may be given new pchannels at the feature level ``level``."""
         seen = self.nodes.get(node)
         if seen is None or not seen.is_heard(now_ms):
             return False
@@ -113,14 +122,16 @@ class Fleet:
         )
 
     def usual_clock_off_us(self, now_ms: float) -> int:
-        """Of the clock that most agree on: this coordinator's own may be the wrong one.
+        """Return the median clock offset of the nodes, because our own clock may be the wrong one.
 
-        Ours counts while few are heard; later not, for on a node's machine it would count twice.
+        Our own clock takes part only while at most two nodes respond. Beyond that it is left out,
+        because it would count twice if the coordinator shares a machine with a node.
         """
         heard = [seen.clock_off_us for seen in self.nodes.values() if seen.is_heard(now_ms)]
         found = sorted(heard if len(heard) > 2 else [0, *heard])
         middle = found[(len(found) - 1) // 2], found[len(found) // 2]
-        return min(middle, key=abs)  # of two the one nearer to ours
+        # Of two middle values, take the one closer to our own clock.
+        return min(middle, key=abs)
 
 
 def looked_at(
@@ -131,10 +142,13 @@ def looked_at(
     *,
     announced: Mapping[str, str] = MappingProxyType({}),
 ) -> Fleet:
-    """The fleet after all records (with their versions, by name) were read.
+    """Return the fleet after all node records were read.
 
-    ``announced``: incarnations that the store itself says to live: as good as a beat.
-    One that is missing says no more than a session that has lapsed: its node is asked.
+    A node whose record is missing is treated like one whose session has expired, so it is probed.
+
+    Args:
+        records: each node's record and its version, by name.
+        announced: the incarnations that hold a lease in the store, which counts as a heartbeat.
     """
     nodes = {
         name: replace(node, lapsed_ms=now_ms if node.lapsed_ms is None else node.lapsed_ms)
@@ -153,7 +167,7 @@ def looked_at(
 def heard(
     before: Fleet, node: str, incarnation: str, now_ms: float, *, clock_off_us: int = 0
 ) -> Fleet:
-    """The fleet after a Status frame of that life of the node."""
+    """Return the fleet after a Status frame from that incarnation of the node."""
     seen = before.nodes.get(node)
     if seen is None or seen.record.incarnation != incarnation:
         return before
@@ -171,7 +185,7 @@ def heard(
 def unreached(
     before: Fleet, node: str, incarnation: str, began_ms: float, now_ms: float, ttl_ms: float
 ) -> Fleet:
-    """The fleet after an attempt to reach that life of the node, begun at ``began_ms``, has failed."""
+    """Return the fleet after a failed attempt, begun at ``began_ms``, to reach an incarnation."""
     seen = before.nodes.get(node)
     if seen is None or seen.record.incarnation != incarnation:
         return before
@@ -183,9 +197,10 @@ def unreached(
 
 
 def deserted(before: Fleet, node: str, incarnation: str) -> Fleet:
-    """The fleet after that life of the node was found to be gone: its address refuses connections, or nobody hears it.
+    """Return the fleet after that incarnation refused connections or no member could reach it.
 
-    Should it live behind a wall, it loses its pchannels once, and gets none until it is heard again.
+    If it is in fact alive behind a firewall, it loses its pchannels once, and gets no new ones
+    until it responds again.
     """
     seen = before.nodes.get(node)
     if seen is None or seen.record.incarnation != incarnation:
@@ -195,9 +210,10 @@ def deserted(before: Fleet, node: str, incarnation: str) -> Fleet:
 
 
 def look_after_ms(fleet: Fleet, usual_ms: float, news_age_ms: float) -> float:
-    """When to read the records again.
+    """Return the delay before the records are read again.
 
-    Where each may stand still for long that costs money: a third of that time is enough, but not soon after news.
+    Records have long ttls in stores where requests cost money. Reading three times per ttl is
+    enough there, except soon after a change.
     """
     ttls = [
         node.record.ttl_ms
@@ -221,7 +237,7 @@ def _looked(
     if before is None or before.record.incarnation != record.incarnation:
         return Node(record=record, sighting=looked(None, version, now_ms))
     ttl_ms = before.ttl_ms(ttl_ms)
-    # perhaps nobody could write meanwhile
+    # After a long gap between reads the store may have been down, so nobody could send heartbeats.
     was_blind = now_ms - before.sighting.seen_ms > ttl_ms / 2
     sighting = looked(
         None if was_blind else before.sighting,
@@ -237,7 +253,7 @@ def _looked(
 
 
 def _judged(fleet: Fleet, now_ms: float, ttl_ms: float) -> Fleet:
-    """Look for mass loss among those not yet buried, then bury who is gone."""
+    """Note whether too many unburied nodes are unresponsive, then bury those that are GONE."""
     up = [node for node in fleet.nodes.values() if node.record.is_up and not node.buried]
     silent = [node for node in up if not node.is_heard(now_ms)]
     is_mass = 2 * len(silent) > len(up) and len(silent) > 1

@@ -1,8 +1,10 @@
-"""May this record batch of a Kafka producer be written, and what was a repeat answered with?
+"""Decides whether a Kafka record batch may be written, and how to respond to a repeat.
 
-As ``admission.py``: judged is the fold as sequenced, nothing is changed. An unknown producer may begin anywhere, for
-it may have been forgotten; what lies below its beginning is a gap, never "written". **P** The first batch may
-have been refused for the moment and the second taken, so ``held_back`` keeps the order on one connection.
+As in ``admission.py``, the decision rests on the fold with all sequenced batches applied, and
+changes nothing. An unknown producer may begin at any sequence number, because it may have been
+forgotten. A number below that beginning is a gap, and is never reported as written: the producer's
+first batch may have been refused temporarily and its second accepted. To keep the order on one
+connection, ``held_back`` makes later batches wait for the refused one.
 """
 
 from __future__ import annotations
@@ -21,16 +23,15 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import follows
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
-AHEAD_MS = (
-    3_600_000  # create times further ahead of our clock would answer all later look-ups by time
-)
+# A record with a create time far ahead of our clock would match all later lookups by time.
+AHEAD_MS = 3_600_000
 BATCH_MAX_BYTES = 16 << 20
 TOO_LARGE, BAD_TIME = "too large", "bad time"  # reasons of INVALID
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Again:
-    """It was written before. Answer with ``offset`` once all sequenced so far is acknowledged."""
+    """A repeated batch. Respond with ``offset`` once all sequenced batches are acknowledged."""
 
     offset: int
 
@@ -46,18 +47,19 @@ def judge_records(
     ahead_max_ms: int = AHEAD_MS,
     wall_us: int = 0,
 ) -> Records | Again | Refuse:
-    """Write it (what is given back), or answer it.
+    """Validate a record batch. Return ``records`` if it should be written, or else the response.
 
     Args:
-        held_back: (epoch, sequence) of the first batch of this producer that was refused for the moment on the
-            same connection.
-        ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is later.
-            Ticks lag behind the wall clock for some seconds after it has jumped.
+        held_back: the epoch and sequence number of this producer's first batch that was refused
+            temporarily on the same connection.
+        ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is
+            later. Ticks lag behind the wall clock for some seconds after it has jumped.
     """
     if records.producer >= 0:
         found = _session(fold, vcid, records, tick, held_back)
         if isinstance(found, Again):
-            return found  # before any other judgement **P**
+            # A repeat gets its first result before any other check (C4).
+            return found
         if found is not None:
             return Refuse(refusal=found, rests_on=fold.next_seq)
     refused = (

@@ -1,10 +1,11 @@
-"""The index of offsets: where in the log the messages of a channel lie, and how new they are.
+"""The offset index, which maps a channel's offsets and timestamps to seqs in the log.
 
-The log is cut into parts. A part says what every channel had counted at its beginning, and for those written in it, what
-they had counted where some of their batches begin. Parts are found by bisection, for counts and times only grow.
+The log is divided into parts. A part records every channel's counters at its beginning. For the
+channels written in it, it also has marks, which are the counters at the start of some of their
+batches. Parts are found by binary search, because offsets and newest times only grow.
 
-[C36] Any place that is not beyond what is looked for is right: a part that is missing makes readers look longer, and never
-skip anything.
+[C36] Any place at or before the wanted message is a correct result. A missing part makes readers
+scan for longer, but never makes them skip a message.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ APART_BYTES = 1 << 20  # of log between two marks of a channel
 NOTHING = Offsets()
 
 Mark = tuple[int, int, int]
-"""A seq, and what a channel had counted there: next offset, newest time."""
+"""A seq, with a channel's next offset and newest time at that seq."""
 Place = tuple[int, int]
-"""A seq, where a batch begins, and a channel's next offset there."""
+"""The seq at which a batch begins, with a channel's next offset at that seq."""
 
 
 def _column() -> array[int]:
@@ -34,51 +35,54 @@ def _column() -> array[int]:
 
 @dataclass(slots=True)
 class Marks:
-    """In columns, oldest first. The last one of a channel is its last batch."""
+    """A list of marks, stored in columns, oldest first. A channel's last mark is its last batch."""
 
     seqs: array[int] = field(default_factory=_column)
     offsets: array[int] = field(default_factory=_column)
     times_ms: array[int] = field(default_factory=_column)
 
     def add(self, mark: Mark) -> None:
-        """A later one."""
+        """Append a later mark."""
         self.seqs.append(mark[0])
         self.offsets.append(mark[1])
         self.times_ms.append(mark[2])
 
     def extend(self, others: Marks) -> None:
-        """Later ones."""
+        """Append later marks."""
         self.seqs.extend(others.seqs)
         self.offsets.extend(others.offsets)
         self.times_ms.extend(others.times_ms)
 
     def cut(self, begin: int, end: int) -> Marks:
-        """Those by number."""
+        """Return a copy of the marks from the index ``begin`` up to ``end``."""
         return Marks(self.seqs[begin:end], self.offsets[begin:end], self.times_ms[begin:end])
 
 
 class Span(Protocol):
-    """A piece of the log that begins at ``begin``."""
+    """An indexed range of the log that starts at ``begin``."""
 
     @property
     def begin(self) -> int:
         """Its first seq."""
 
     def before(self, vcid: int) -> tuple[int, int]:
-        """Next offset and newest time of a channel at the beginning."""
+        """Return a channel's next offset and newest time at the beginning of the span."""
 
     def marks_of(self, vcid: int) -> Marks:
-        """Of a channel; none: it was not written there."""
+        """Return a channel's marks. There are none if it was not written in the span."""
 
 
 def place_of_offset(span: Span, vcid: int, offset: int) -> Place:
-    """Where to look for it, if the span began at or before it."""
+    """Return where to start scanning for ``offset``. The span must begin at or before it."""
     marks = span.marks_of(vcid)
     return _place(span, vcid, marks, bisect_right(marks.offsets, offset) - 1)
 
 
 def place_of_time(span: Span, vcid: int, time_ms: int) -> Place:
-    """Where to look for the first message that new, if all before the span are older."""
+    """Return where to start scanning for the first message at or after ``time_ms``.
+
+    All messages before the span must be older.
+    """
     marks = span.marks_of(vcid)
     return _place(span, vcid, marks, bisect_left(marks.times_ms, time_ms) - 1)
 
@@ -90,7 +94,7 @@ def _place(span: Span, vcid: int, marks: Marks, at: int) -> Place:
 
 
 def offset_from(span: Span, vcid: int, seq: int) -> Place | None:
-    """The first mark at or after ``seq``; None: the channel was not written from there on."""
+    """Return the first mark at or after ``seq``, or None if the channel has no such batch here."""
     marks = span.marks_of(vcid)
     at = bisect_left(marks.seqs, seq)
     return None if at == len(marks.seqs) else (marks.seqs[at], marks.offsets[at])
@@ -98,11 +102,13 @@ def offset_from(span: Span, vcid: int, seq: int) -> Place | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """The log from ``begin`` to ``end``; it does not change any more.
+    """The finished, immutable index of the log from ``begin`` to ``end``.
 
     Attributes:
-        vcids: sorted, of the channels that had counted something at ``begin``. nexts, newest_ms: what.
-        marked: sorted, of the channels written in it. ends: where the marks of each end.
+        vcids: the sorted channels whose next offset was above 0 at ``begin``.
+        nexts, newest_ms: the counters of those channels at ``begin``.
+        marked: the sorted channels that were written in this part.
+        ends: for each of those, the index in ``marks`` at which its marks end.
     """
 
     begin: int
@@ -116,7 +122,7 @@ class Part:
 
     @property
     def size_bytes(self) -> int:
-        """Of memory, about."""
+        """The approximate memory that this part uses."""
         return 8 * (3 * len(self.vcids) + 2 * len(self.marked) + 3 * len(self.marks.seqs))
 
     def before(self, vcid: int) -> tuple[int, int]:
@@ -136,24 +142,25 @@ class Part:
 
 @dataclass(slots=True)
 class _Course:
-    """Of one channel in the part that is being made."""
+    """The state of one channel in the part that is being built."""
 
     marks: Marks
-    marked_at: int  # bytes of the part then
+    marked_at: int  # the size of the part when the last mark was added
     last: Mark  # its last batch
-    kept: Mark  # ... before the cut
-    newest_ms: int  # after it
+    kept: Mark  # its last batch before the cut
+    newest_ms: int  # the newest time, including its last batch
 
 
 class Marking:
-    """The newest part, while the log grows; a ``Span``.
+    """Builds the newest part of the index while the log grows. It implements ``Span``.
 
     Args:
-        begin: seq. counted: by vcid, what was counted there; it must not change.
+        begin: the first seq of the part.
+        counted: the counters at ``begin``, by vcid. The mapping must not change.
 
     Attributes:
-        size_bytes: of the log in it.
-        apart_bytes: of log between two marks of a channel.
+        size_bytes: the bytes of log that the part covers.
+        apart_bytes: the bytes of log between two marks of a channel.
     """
 
     def __init__(self, begin: int, counted: Mapping[int, Offsets]) -> None:
@@ -165,7 +172,7 @@ class Marking:
         self._cut = begin
 
     def add(self, meta: BatchMeta, size_bytes: int) -> None:
-        """The next batch of the log."""
+        """Index the next batch of the log."""
         self.size_bytes += size_bytes
         column = meta.column
         if column.offset < 0 or meta.seq < self.begin:
@@ -199,11 +206,11 @@ class Marking:
     # --- cutting ---
 
     def cut(self, seq: int) -> None:
-        """``part`` and ``rest`` are going to be asked for ``seq``; nothing at or after it was added yet."""
+        """Set the seq at which ``part`` and ``rest`` split. Call it before that seq is added."""
         self._cut = seq
 
     def part(self) -> Part:
-        """All before the cut, once that was added."""
+        """Return the part before the cut. All batches before the cut must have been added."""
         counted = sorted((vcid, one) for vcid, one in self._counted.items() if one.next)
         marked, counts, marks = _column(), [], Marks()
         for vcid in sorted(self._courses):
@@ -224,7 +231,7 @@ class Marking:
         )
 
     def rest(self, counted: Mapping[int, Offsets]) -> Marking:
-        """The next part: from the cut on, where so much was counted."""
+        """Return the builder of the next part, given the counters at the cut."""
         after = Marking(self._cut, counted)
         for vcid, course in self._courses.items():
             if course.last[0] >= self._cut:
@@ -241,7 +248,7 @@ class Marking:
 
 
 def _with(marks: Marks, last: Mark) -> Marks:
-    """With the last batch, if it is not there yet."""
+    """Return ``marks`` with the mark of the last batch, adding it to a copy if it is missing."""
     if marks.seqs[-1] >= last[0]:
         return marks
     more = marks.cut(0, len(marks.seqs))

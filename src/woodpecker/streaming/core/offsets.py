@@ -1,15 +1,17 @@
-"""Dense offsets: what Kafka's clients call the place of a message in its channel.
+"""Dense offsets, which Kafka clients use as the position of a message in its channel.
 
-The fold counts. A channel's next offset grows by one for each message where it is delivered: at once, or for a
-transaction where its commit stands (a large message in pieces is one).
+The fold counts them. A channel's next offset grows by one for each message at the point where it is
+delivered: at once, or at the commit of its transaction. A large message that was sent in chunks
+counts as one.
 
-[C34] Each batch that delivers says its first offset in its column, so a reader can begin anywhere, and a miscount shows
-as corruption.
+[C34] Each batch that delivers messages carries its first offset in its column. A reader can
+therefore begin anywhere, and a miscount is detected as corruption.
 
-Counting begins with feature level 2, at 0 in new channels. Those from before go on at the number of seqs
-since their creation, which is never less than their messages; those count down from there.
+Counting begins at feature level 2. New channels start at 0. An older channel continues at the
+number of seqs since its creation, which is never less than the number of its messages, and its
+existing messages are numbered backwards from there.
 
-Sessions of Kafka's producers count records, in each channel for itself.
+The sequence numbers of a Kafka producer count records, separately in each channel.
 """
 
 from __future__ import annotations
@@ -18,19 +20,19 @@ from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
 
-COUNTING = 2  # feature level from which on offsets are counted
-KEPT_BATCHES = (
-    5  # newest of a session, whose repeats are known: what clients have in flight at most
-)
-SEQUENCES = 1 << 31  # they begin again at 0
+COUNTING = 2  # the feature level at which counting begins
+# A session recognizes repeats of its newest batches, as many as a client can have in flight.
+KEPT_BATCHES = 5
+SEQUENCES = 1 << 31  # sequence numbers wrap around to 0 here
 
 
 class Offsets(Struct, frozen=True, kw_only=True):
-    """Of one channel.
+    """The offset counters of one channel.
 
     Attributes:
-        next: of the next message. newest_ms: newest create time so far, so that it only grows.
-        start: nothing below it is shown to Kafka's clients, by their own wish.
+        next: the offset of the next message.
+        newest_ms: the newest create time so far. It only grows.
+        start: Kafka clients see nothing below this offset, because they deleted those records.
     """
 
     next: int = 0
@@ -39,7 +41,7 @@ class Offsets(Struct, frozen=True, kw_only=True):
 
 
 class Written(Struct, frozen=True, kw_only=True):
-    """A batch of a session: its first sequence, and where it lies."""
+    """A batch that a session wrote: its first sequence number, record count and first offset."""
 
     sequence: int
     count: int
@@ -47,12 +49,12 @@ class Written(Struct, frozen=True, kw_only=True):
 
     @property
     def next_sequence(self) -> int:
-        """Of the batch that follows."""
+        """The sequence number that the following batch must have."""
         return (self.sequence + self.count) % SEQUENCES
 
 
 class KafkaSession(Struct, frozen=True, kw_only=True):
-    """One idempotent Kafka producer in one channel; it may have begun anywhere."""
+    """The state of an idempotent Kafka producer in one channel. It may start at any sequence."""
 
     epoch: int
     last_tick: int
@@ -60,7 +62,7 @@ class KafkaSession(Struct, frozen=True, kw_only=True):
 
 
 def delivered(body: Body, entries: int) -> int:
-    """How many messages a batch of so many entries delivers where it stands."""
+    """Return how many messages a batch of ``entries`` entries delivers at its own position."""
     match body:
         case Data(txn=txn, hollow=hollow) if txn < 0:
             return 0 if hollow else entries
@@ -74,19 +76,19 @@ def delivered(body: Body, entries: int) -> int:
 
 
 def counted(before: Offsets, meta: BatchMeta, count: int) -> Offsets:
-    """After a batch that delivered so many."""
+    """Return the counters after a batch that delivered ``count`` messages."""
     newest_ms = max(before.newest_ms, newest_of(meta))
     return Offsets(next=before.next + count, newest_ms=newest_ms, start=before.start)
 
 
 def newest_of(meta: BatchMeta) -> int:
-    """The newest create time in a batch, milliseconds since 1970; our own messages have their tick."""
+    """Return a batch's newest create time in ms since 1970. Native messages use their tick."""
     body = meta.column.body
     return body.newest_ms if isinstance(body, Records) else meta.last_tick // 1000
 
 
 def went_on(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:
-    """The session after its next batch."""
+    """Return the session after its next batch was written."""
     written = Written(sequence=records.sequence, count=records.count, offset=meta.column.offset)
     if session is None or session.epoch != records.epoch:
         return KafkaSession(epoch=records.epoch, last_tick=meta.tick, results=(written,))
@@ -95,7 +97,7 @@ def went_on(session: KafkaSession | None, meta: BatchMeta, records: Records) -> 
 
 
 def follows(session: KafkaSession | None, records: Records) -> bool:
-    """Whether the batch may be the session's next one."""
+    """Return whether ``records`` may be the session's next batch."""
     if session is None:
         return True
     if records.epoch != session.epoch:

@@ -1,11 +1,10 @@
-"""The tail buffer of a pchannel: acknowledged batches and ephemerals in memory.
+"""The tail buffer of a pchannel, which keeps acknowledged batches and ephemerals in memory.
 
-- [C18] A reader at n attaches iff first <= n <= next, and the check is one step with attaching. An empty buffer has
-  first = next, so an idle channel attaches without a write.
-- [C19] Evicted is only what every reader of the log is guaranteed to see, oldest first. (Else a reader sees a batch neither
-  here nor there.)
-
-Slots have numbers of their own, so ephemerals have a place between batches.
+- [C18] A reader at the seq n can attach if and only if first <= n <= next. Checking and attaching
+  are one step. An empty buffer has first = next, so a reader of an idle channel attaches without a
+  write.
+- [C19] Only batches that every reader of the log is guaranteed to see are evicted, oldest first.
+  Otherwise a reader could find a batch neither in the buffer nor in the log.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from woodpecker.streaming.core.batch_meta import BatchMeta
 
 Content = TypeVar("Content")
 
-SWEEP = 1024  # evicted slots are cut off the list so many at a time
+SWEEP = 1024  # the fewest evicted slots that are removed from the list at a time
 
 
 class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
-    """One acknowledged batch, or (``facts`` None) an ephemeral at ``tick`` on ``vcid``."""
+    """One acknowledged batch or, if ``meta`` is None, an ephemeral at ``tick`` on ``vcid``."""
 
     number: int
     end: int  # seq after all batches up to this slot
-    content: Content | None  # None: an ephemeral that was dropped
+    content: Content | None  # None once the slot is dropped or evicted
     size_bytes: int
     meta: BatchMeta | None
     vcid: int
@@ -36,26 +35,29 @@ class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
 
 
 class TailBuffer(Generic[Content]):
-    """Slots of one pchannel.
+    """Holds the newest slots of one pchannel, in order.
+
+    Slots are numbered independently of seqs, so that ephemerals have a place between batches.
 
     Attributes:
-        first: seq of the oldest batch kept; ``next`` if there is none.
-        next: seq after the newest acknowledged batch.
-        size_bytes: of all slots. ephemeral_bytes: of those without a seq.
+        first: the seq of the oldest batch in the buffer, or ``next`` if there is none.
+        next: the seq after the newest acknowledged batch.
+        size_bytes: the size of all slots.
+        ephemeral_bytes: the size of the ephemerals among them.
     """
 
     def __init__(self, next_seq: int) -> None:
-        """An empty buffer of a log whose acknowledged end is ``next_seq``."""
+        """Create an empty buffer for a log whose acknowledged end is ``next_seq``."""
         self.first = self.next = next_seq
         self.size_bytes = self.ephemeral_bytes = 0
         self._slots: list[Slot[Content]] = []  # the slot ``number`` is at [number - _base]
         self._base = 0
         self._head = 0  # slots before it in the list were evicted
         self._lost = 0  # batches were evicted below this number
-        self._ephemerals: deque[int] = deque()  # numbers of those not dropped
+        self._ephemerals: deque[int] = deque()  # the slot numbers of the ephemerals still held
 
     def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> None:
-        """The next acknowledged batch."""
+        """Add the next acknowledged batch."""
         assert meta.seq == self.next, f"batch {meta.seq} where {self.next} must follow"
         self.next = meta.end
         self._add(content, size_bytes, meta, meta.column.vcid, meta.tick)
@@ -63,7 +65,7 @@ class TailBuffer(Generic[Content]):
     def append_ephemeral(
         self, vcid: int, tick: int, content: Content, size_bytes: int, *, most_bytes: int
     ) -> int:
-        """An ephemeral after all so far; the oldest ones go while all take more than ``most_bytes``.
+        """Add an ephemeral, and drop the oldest ones while together they exceed ``most_bytes``.
 
         Returns: how many were dropped.
         """
@@ -80,18 +82,21 @@ class TailBuffer(Generic[Content]):
         return dropped
 
     def attach(self, seq: int) -> int | None:
-        """Number of the slot that a reader whose next seq is ``seq`` reads first; None: it must catch up.
+        """Return the first slot number for a reader at ``seq``, or None if it must read the log.
 
-        The check and the answer are one step [C18].
+        Checking and attaching are one step [C18].
         """
         if not self.first <= seq <= self.next:
             return None
         return self._base + bisect_right(self._slots, seq, lo=self._head, key=_end_of)
 
     def read(self, number: int) -> Slot[Content] | None:
-        """The first slot at or after ``number``; None: nothing yet. Go on at its number + 1.
+        """Return the first slot at or after ``number``, or None if there is none yet.
 
-        Raises: KeyError: batches at or after ``number`` were evicted: catch up from your next seq.
+        The reader continues at the returned slot's number plus one.
+
+        Raises: KeyError: batches at or after ``number`` were evicted, so the reader must catch up
+            from the log.
         """
         if number < self._lost:
             raise KeyError(number)
@@ -102,17 +107,17 @@ class TailBuffer(Generic[Content]):
         return None
 
     def evict(self, *, visible: int, excess_bytes: int) -> int:
-        """Drop oldest slots that end at or below ``visible`` until ``excess_bytes`` are free, or none is left.
+        """Evict the oldest slots until ``excess_bytes`` are free, and return the bytes freed.
 
-        ``visible`` is the writer's: what every reader of the log is guaranteed to see [C19].
-        Returns: bytes freed.
+        Eviction stops at the first batch that ends beyond ``visible``, the seq up to which the
+        writer guarantees that every reader of the log sees it [C19].
         """
         freed = 0
         while self._head < len(self._slots) and freed < excess_bytes:
             slot = self._slots[self._head]
             if slot.meta is not None and slot.end > visible:
                 break
-            # Only the list waits for a sweep.
+            # Free the content now. The slot itself stays in the list until the next sweep.
             self._slots[self._head] = structs.replace(slot, content=None)
             self._head += 1
             freed += slot.size_bytes

@@ -1,4 +1,4 @@
-"""Users, grants, quotas and the cluster's own secrets in the store: changed by people, followed by all members."""
+"""Stores the access rules: users, grants, quotas and the secrets that the cluster generates."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _log = logging.getLogger("woodpecker.access")
 
 
 class AccessRecords:
-    """See the module. Any number of tasks."""
+    """Reads and changes the access rules in the metadata store, and polls them for a member.
+
+    Any number of tasks may use it at once.
+    """
 
     def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
         self._records = records
@@ -43,11 +46,13 @@ class AccessRecords:
     async def add_key(
         self, name: str, *, certificate: str = "", grants: Sequence[Grant] = (), with_key: bool
     ) -> str:
-        """Make the user if he is not there, with one key more; it is known to nobody else.
+        """Create the user if needed, and add a new key, which only the caller learns.
 
-        A key beside an older one is told once it counts everywhere, since programs may take it up at once.
+        A second key is returned only once it is valid on all members, because programs may start to
+        use it at once.
 
-        Returns: ``USER:KEY``; "" without ``with_key``. Raises: InvalidRequest, and as ``change``.
+        Returns: ``USER:KEY``, or "" without ``with_key``.
+        Raises: InvalidRequest, and as ``change``.
         """
         text = "" if not with_key else key_text(self._random(KEY_BYTES))
         now_us = self._runtime.now_us()

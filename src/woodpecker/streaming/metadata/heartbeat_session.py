@@ -73,7 +73,7 @@ class HeartbeatSession(Heartbeat[R]):
 
     @property
     def proof_age_ms(self) -> float:
-        """The time since the last successful heartbeat was sent. Nobody saw a longer silence."""
+        """The time since the last successful heartbeat was sent. No watcher saw a longer gap."""
         return self.beat_age_ms
 
     async def take(self, decide: Callable[[R | None], R]) -> R:
@@ -103,7 +103,7 @@ class HeartbeatSession(Heartbeat[R]):
         return lost
 
     async def _is_understood(self) -> bool:
-        """Return whether all watchers understand leases. The feature level never falls again."""
+        """Return whether all watchers understand leases. The feature level never decreases."""
         if not self._has_level and (self._slow_ttl_ms or self._records.store.can_announce):
             self._has_level = await find_level(self._records) >= ANNOUNCED
         return self._has_level

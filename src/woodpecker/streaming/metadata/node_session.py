@@ -1,9 +1,4 @@
-"""The session of a streaming node: its record, and the beats that tell coordinators that it lives.
-
-A process that starts under a node's name takes the record over at once, with an incarnation of its own;
-the process before it, should it still live, finds that out with its next beat and stops. Safety never
-rests on this: the fences of the logs do that.
-"""
+"""The session of a streaming node: its record, and the heartbeats that show that it is alive."""
 
 from __future__ import annotations
 
@@ -20,11 +15,15 @@ from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 
 
 class NodeSession:
-    """See the module. One event loop.
+    """Registers a node under its name and sends its heartbeats. Use it on one event loop.
+
+    A process that starts under a node's name takes the record over at once, with a new incarnation.
+    If the previous process is still alive, it finds out at its next heartbeat and stops. Safety
+    never depends on this, because the fences of the logs provide it.
 
     Args:
-        on_change: a coordinator has changed the record (``draining``, ``frozen``).
-        on_lost: the record is another process's: stop at once. Called once, with the reason.
+        on_change: is called when a coordinator has changed ``draining`` or ``frozen``.
+        on_lost: is called once, with the reason, if the record is lost. The node must stop at once.
     """
 
     def __init__(
