@@ -1,13 +1,14 @@
-"""A whole store as a directory of files, taken while it is in use, and made into a new store elsewhere.
+"""Backs up a running store to a directory of files, and restores it as a new store.
 
     <directory>/logs/<name>.wal    each log, as ``log.export`` writes it
-    <directory>/backup.json        written last: names of the logs, records of the streaming service
+    <directory>/backup.json        written last: log names and the streaming service's records
 
-Logs are read one after another while others write, so records may know more than a log does, or less. Which
-channels and broadcasts there are is taken from before the logs were read. Numbers that must never be given out
-twice are taken from after it. What came to be in between is not part of the backup.
+Logs are read one after another while others write, so the records may be ahead of a log or behind
+it. The set of channels and broadcasts is read before the logs. Counters whose values must never be
+used twice are read after them. Anything created in between is not part of the backup.
 
-The log of a pchannel is held while it is copied [L33], and the file is then checked for a checkpoint [C45].
+The log of a pchannel is held while it is copied (L33), and the file is then checked for a
+checkpoint (C45).
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
 COPY_TRIES = 3
 
-Values = Mapping[str, bytes]  # records of the service, by key
+Values = Mapping[str, bytes]  # The records of the streaming service, by key.
 Told = Callable[[str, ExportReport], None]
 R = TypeVar("R")
 
@@ -55,7 +56,10 @@ _log = logging.getLogger("woodpecker.backup")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backup:
-    """What a directory holds; ``checkpoints``: those of a log that may be in its file, by name of the log."""
+    """The contents of a backup directory.
+
+    ``checkpoints`` maps the name of a log to the checkpoints that may be in its file.
+    """
 
     logs: tuple[str, ...]
     records: Values
@@ -67,8 +71,9 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
 
     Raises:
         InvalidRequest: the directory is not empty, or cannot be written.
-        Unavailable: the copy could not have been restored. Others as ``log.export``.
-    Cancellation: a directory without ``backup.json`` stays, which nobody takes for a backup.
+        Unavailable: the copy would not be restorable. Other errors are those of ``log.export``.
+
+    Cancellation: leaves a directory without ``backup.json``, which is never taken for a backup.
     """
     _make_empty(directory / LOGS)
     store = client.environment.catalog.store
@@ -87,7 +92,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
         except NotFound:
             if await client.log_exists(name):
                 raise
-            continue  # deleted meanwhile
+            continue  # The log was deleted in the meantime.
         told(name, report)
         logs.append(name)
     records = _merged(before, await _values(store))
@@ -102,7 +107,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
 async def _copy_pchannel(
     client: Client, log: Log, path: Path
 ) -> tuple[ExportReport, tuple[CheckpointRef, ...]]:
-    """Export a pchannel's log; also returns the checkpoints that are in the file, newest first."""
+    """Export a pchannel's log. Also returns the checkpoints that are in the file, newest first."""
     env = client.environment
     records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
     for _ in range(COPY_TRIES):
@@ -126,13 +131,14 @@ async def _copy_pchannel(
 
 
 async def restore(client: Client, directory: Path, told: Told) -> None:
-    """Make the logs and channels of a backup in a store that has none.
+    """Restore the logs and channels of a backup into a store that has none.
 
     Raises:
-        NotFound, Corrupt: no whole backup is there. InvalidRequest: the store is in use. Others as
-        ``client.import_log``.
-        Corrupt: a log of channels cannot be opened. Everything else is restored all the same.
-    Cancellation: some logs may be there: delete the store, and begin again.
+        NotFound, Corrupt: the directory holds no complete backup.
+        InvalidRequest: the store is in use. Other errors are those of ``client.import_log``.
+        Corrupt: the log of a pchannel cannot be opened. Everything else is still restored.
+
+    Cancellation: some logs may have been restored. Delete the store and start again.
     """
     backup = _read(directory / INDEX)
     env = client.environment
@@ -169,7 +175,7 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
 
 
 async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
-    """Take pchannels out of mode quorum if the new store has no journals: they would serve nothing."""
+    """Take pchannels out of ``quorum`` mode if the new store has no journals to write to."""
     env = client.environment
     waiting = [
         log for log in logs if (await env.catalog.read(log.name)).options.mode is Kind.QUORUM
@@ -198,7 +204,7 @@ async def _values(store: MetadataStore) -> dict[str, bytes]:
 
 
 def _for_new_store(key: str, value: bytes, logs: Mapping[str, Log]) -> bytes:
-    """A record with the ids of the new logs, and without addresses that lead to the original."""
+    """Rewrite a record with the new log ids, and without addresses of the original cluster."""
     if key.startswith(codec.PCHANNELS.prefix):
         record = _decoded(value, codec.PCHANNELS, key)
         return _encoded(replace(record, log_id=logs[record.log].log_id))
@@ -217,11 +223,14 @@ def _without_addresses(key: str, value: bytes) -> bytes:
 
 
 def _merged(before: Values, after: Values) -> dict[str, bytes]:
-    """The records of a service that nobody serves yet. Those of tables that are not named here are as they are now."""
+    """Merge the records read before and after the logs into those of a stopped service.
+
+    Records of tables that are not named here keep their later value.
+    """
     merged: dict[str, bytes] = {}
     for key, value in after.items():
         if key.startswith((codec.NODES.prefix, codec.ALIVE, codec.CHECKPOINTS.prefix)):
-            continue  # of processes that are not there; of logs that get other ids
+            continue  # These describe processes that the new store lacks, or logs that get new ids.
         if key.startswith((codec.BROADCASTS.prefix, codec.BROADCAST_KEYS.prefix)):
             if key in before:
                 merged[key] = before[key]
@@ -243,7 +252,10 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
 
 
 def _channel(before: bytes, after: bytes, key: str) -> bytes:
-    """A channel as it was, unless it was deleted meanwhile: its log may say so already."""
+    """Return a channel's earlier record, unless it was deleted during the backup.
+
+    In that case its log may already contain the deletion.
+    """
     now = _decoded(after, codec.VCHANNELS, key)
     return after if now.state in (Life.DELETING, Life.DELETED) else before
 

@@ -1,4 +1,4 @@
-"""Composition root: from URLs and settings to a client. The one place that picks adapters."""
+"""Builds a log client from URLs and settings, and picks its storage and metadata adapters."""
 
 from __future__ import annotations
 
@@ -48,7 +48,8 @@ from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url
 
-REACH_TIMEOUT_S = 10.0  # for a bucket that nodes told of; without it the nodes are asked
+# How long to try a bucket that the nodes named before reading through the nodes instead.
+REACH_TIMEOUT_S = 10.0
 
 _shared_memory: dict[str, tuple[MemoryBucket, MemoryRecords]] = {}
 
@@ -71,29 +72,33 @@ def connect(
     zone: str | None = None,
     **options: OptionValue,
 ) -> Client:
-    """Connect to a store; ``async with`` the result.
+    """Connect to a store. Use the result with ``async with``.
 
     Args:
         url: ``file:///dir``, ``s3://bucket/prefix``, ``gs://``, ``az://``, ``oss://``, ``cos://``,
-            ``memory://[name]``, or a path. Options may stand in its query: ``s3://b/p?endpoint=...&region=...``. Or
-            ``wp://host:port,host:port``: any of these LogStore nodes tells where the store is.
-        metadata: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir`` for one machine; default: SQLite
-            in a local directory, conditional writes in a bucket or on a network file system; for
-            ``wp://`` what the nodes say.
-        buffer: ``file:///fast/dir``: logs of a bucket keep their open segments there (kind ``file``).
+            ``memory://[name]`` or a path. Options may be given in the query:
+            ``s3://b/p?endpoint=...&region=...``. With ``wp://host:port,host:port``, the client asks
+            any of these LogStore nodes where the store is.
+        metadata: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir`` for one machine. The default
+            is SQLite in a local directory, and conditional writes in a bucket or on a network file
+            system. With ``wp://``, the nodes supply the default.
+        buffer: ``file:///fast/dir``. Logs in a bucket keep open segments there (kind ``file``).
         read_only: never write anything, not even metadata.
-        create: make the store if there is none; False: a mistyped URL is an error.
+        create: create the store if there is none. With False, a mistyped URL is an error.
         background: run sealing, retention and garbage collection while the client is open.
-        observer: takes metrics and traces (``woodpecker.observability``); silent by default.
-        secret, secret_file: what LogStore nodes and their clients share; default: the variable
-            ``WOODPECKER_SECRET``, or the file in ``WOODPECKER_SECRET_FILE``, else none.
-        tls_ca, tls_cert, tls_key: PEM files for connections to nodes; any of them turns TLS on.
-        zone: nodes of this zone are read first; default: the variable ``WOODPECKER_ZONE``.
-        options: options of the storage URL by name; they win over its query.
+        observer: receives metrics and traces (``woodpecker.observability``). Silent by default.
+        secret, secret_file: the secret that LogStore nodes and their clients share. The default is
+            ``WOODPECKER_SECRET``, or the file named in ``WOODPECKER_SECRET_FILE``, or none.
+        tls_ca, tls_cert, tls_key: PEM files for connections to nodes. Any of them turns TLS on.
+        zone: nodes in this zone are read first. The default is ``WOODPECKER_ZONE``.
+        options: options of the storage URL by name. They override its query.
+
     Raises:
-        InvalidRequest: unknown scheme or option, contradictory settings. On opening also: not a store,
-        written by a newer version, two stores with one root, credentials refused; NotFound: no such
-        bucket, or no store there and none may be made; Unavailable.
+        InvalidRequest: a scheme or option is unknown, or settings contradict each other. On opening
+            also: the location is not a store, was written by a newer version or is the root of two
+            stores, or the credentials were refused.
+        NotFound: on opening, there is no such bucket, or no store and none may be created.
+        Unavailable: on opening, the store is unreachable.
     """
     access = make_access(
         os.environ,
@@ -124,20 +129,20 @@ def connect(
 
 
 def cluster_of(client: Client) -> Cluster:
-    """The LogStore nodes of an open client's store, for the command line and tools."""
+    """Return the LogStore cluster of an open client's store, for the command line and tools."""
     parts = client.environment.places
     assert isinstance(parts, _Parts), "made by connect"
     return parts.cluster
 
 
 def open_objects(url: str | os.PathLike[str], **options: OptionValue) -> ObjectStore:
-    """The bare object store of a URL, whether a Woodpecker store is there or not; for probing."""
+    """Open the bare object store at a URL for probing, whether or not it holds a store."""
     return _open_objects(parse_store_url(as_url(url), **options), SystemRuntime(), read_only=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Wishes:
-    """What the caller of ``connect`` asked for, beside the URL."""
+    """The arguments of ``connect`` other than the URL and the credentials."""
 
     metadata: str | None
     buffer: Path | None
@@ -149,7 +154,7 @@ class _Wishes:
 
 
 class _ByHello:
-    """A client of ``wp://``: what the store is, a node tells when the client is opened."""
+    """Opens a ``wp://`` client, which first asks a LogStore node where the store is."""
 
     def __init__(self, wishes: _Wishes, cluster: Cluster) -> None:
         self._wishes = wishes
@@ -174,10 +179,10 @@ class _ByHello:
 
 
 class _Parts:
-    """The adapters of one client: made when it is opened, closed with it.
+    """Creates the adapters of one client when it opens, and closes them with it.
 
     Args:
-        store_id: the store that LogStore nodes told of; None: nobody was asked.
+        store_id: the id that the LogStore nodes reported, or None if no node was asked.
     """
 
     def __init__(
@@ -197,9 +202,10 @@ class _Parts:
         self._runtime = wishes.runtime
         self.cluster = cluster
         self._store_id = store_id
-        self._has_rights = True  # False: the store is read through nodes
+        # False if the client cannot reach the store itself and reads it through the nodes.
+        self._has_rights = True
         self._objects: dict[str, ObjectStore] = {}
-        self._claims: Claims | None = None  # known once it is open
+        self._claims: Claims | None = None  # Set when the client opens.
         self._segments: dict[tuple[Kind, str], SegmentStore] = {}
         self._metadata: MetadataStore | None = None
         self._is_network = settings.scheme == "file" and not is_local(Path(settings.path))
@@ -228,7 +234,7 @@ class _Parts:
         )
 
     async def _open_named(self) -> tuple[MetadataStore, str]:
-        """The store that the caller named, and its id: made, if nothing is there."""
+        """Open the store that the caller named, creating it if allowed. Also returns its id."""
         if self._settings.scheme == "file":
             check_directory(
                 Path(self._settings.path), read_only=self._read_only, may_create=self._may_create
@@ -243,10 +249,14 @@ class _Parts:
         return metadata, store_id
 
     async def _open_told(self, store_id: str) -> MetadataStore:
-        """The store that LogStore nodes told of: nothing is made, and they read it where we may not."""
+        """Open the store that the nodes reported, without creating anything.
+
+        If this client cannot access the objects, it reads them through the nodes.
+        """
         refusal = await self._refusal(store_id)
         if isinstance(refusal, Unavailable) and self._metadata_url is None:
-            raise refusal  # the metadata lies there too: nothing can be done until it is back
+            # The metadata is in the same unreachable place, so the nodes cannot help.
+            raise refusal
         if refusal is not None:
             self._has_rights = False
             await self._objects.pop("").close()
@@ -261,7 +271,7 @@ class _Parts:
         return metadata
 
     async def _refusal(self, store_id: str) -> WoodpeckerError | None:
-        """Why the store at the URL that the nodes told is not there for us; None: it is."""
+        """Return why this client cannot use the store that the nodes reported, or None."""
         objects, path = self.objects(""), Path(self._settings.path)
         if self._settings.scheme == "file" and not (path / OBJECTS_DIR).is_dir():
             return NotFound(f"there is no store at {path} on this machine")
@@ -270,7 +280,8 @@ class _Parts:
                 if await store_at(objects) != store_id:
                     return NotFound(f"another store is at {objects.url}")
                 if not self._read_only:
-                    await objects.probe("create_if_absent")  # the nodes know that it works: may we?
+                    # The nodes have tested this feature, so the probe only tests our permission.
+                    await objects.probe("create_if_absent")
         except TimeoutError:
             return Unavailable(f"{objects.url} does not answer")
         except (InvalidRequest, NotFound, Unavailable) as error:
@@ -278,10 +289,10 @@ class _Parts:
         return None
 
     async def _probe(self, objects: ObjectStore) -> None:
-        """Does the store honour the conditions everything rests on? Asked once, before anything else."""
+        """Check, before anything else, that the store honours the conditional writes we rely on."""
         holds_metadata = isinstance(self._metadata, ObjectMetadata)
         if not holds_metadata and self._settings.scheme in {"file", "memory"}:
-            return  # links on a local disk, and our own memory
+            return  # Hard links on a local disk and our own memory need no test.
         fault = await objects.probe("create_if_absent")
         if fault is not None:
             raise InvalidRequest(f"no Woodpecker store can be kept here: {fault}")
@@ -301,7 +312,7 @@ class _Parts:
 
     @property
     def _has_metadata_beside(self) -> bool:
-        """Whether buffer, objects and metadata lie in one directory, and so are moved together."""
+        """Whether buffer, objects and metadata share one directory and so are moved together."""
         return (self._settings.scheme, self._metadata_url, self._buffer) == ("file", None, None)
 
     # --- Places ---
@@ -342,7 +353,7 @@ class _Parts:
         assert self._claims is not None, "the client is open"
         known = self._objects.get(settings.public_url)
         if isinstance(known, GuardedStore) and known.is_known:
-            return settings.public_url  # tried and marked by this client
+            return settings.public_url  # This client has already probed and marked it.
         objects, storage = self._open_objects(settings), settings.public_url
         try:
             fault = await objects.probe("create_if_absent")
@@ -376,7 +387,8 @@ class _Parts:
     def segments(self, kind: Kind, storage: str) -> SegmentStore:
         directory = self._buffer_for(storage)
         if kind is Kind.FILE and directory is None and self._is_network:
-            directory = Path(self._settings.path) / BUFFER_DIR  # of before the store was moved
+            # These segments were written before the store was moved to a network file system.
+            directory = Path(self._settings.path) / BUFFER_DIR
         else:
             self.check_kind(kind, storage)
         if kind is Kind.QUORUM:
@@ -396,7 +408,7 @@ class _Parts:
         return self._segments[kind, place]
 
     def _buffer_for(self, storage: str) -> Path | None:
-        """Where open segments of kind file lie; one place for all storages of this client."""
+        """Return the directory for open ``file`` segments. A ``buffer`` serves all storages."""
         if self._buffer is not None:
             return self._buffer
         if self._settings.scheme == "file" and not self._is_network:
@@ -421,7 +433,7 @@ class _Parts:
         return _open_objects(settings, self._runtime, read_only=self._read_only)
 
     def _shared(self, name: str) -> tuple[MemoryBucket, MemoryRecords]:
-        """``memory://`` is this client's own, ``memory://name`` everybody's in the process."""
+        """Return in-memory state: private for ``memory://``, process-wide for ``memory://name``."""
         if name == "":
             return MemoryBucket(), MemoryRecords()
         return _shared_memory.setdefault(name, (MemoryBucket(), MemoryRecords()))

@@ -1,4 +1,4 @@
-"""Composition of what one client needs to talk to LogStore nodes; each part is made when first used."""
+"""Builds the parts that a client needs to talk to LogStore nodes, each on first use."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
 
-if TYPE_CHECKING:  # a client of a bucket or directory needs none of these
+if TYPE_CHECKING:  # A client of a bucket or directory needs none of these.
     from woodpecker.app.store.proof import ProvenTransport
     from woodpecker.codec.messages import Welcome
     from woodpecker.metadata.nodes import NodeDirectory
@@ -21,26 +21,30 @@ if TYPE_CHECKING:  # a client of a bucket or directory needs none of these
 
 
 class Cluster:
-    """Transport, directory of nodes and quorum segments of one client. One event loop."""
+    """Holds one client's transport, node directory and quorum segments. Use it on one loop."""
 
     def __init__(self, access: Access, runtime: Runtime, seeds: Sequence[str] = ()) -> None:
         self._access = access
         self._runtime = runtime
         self._seeds = seeds
-        self.metadata: MetadataStore | None = None  # where nodes are registered, once it is known
+        # Where the nodes are registered. It is set once the client has opened its metadata.
+        self.metadata: MetadataStore | None = None
         self._transport: ProvenTransport | None = None
         self._any_node: AnyNode | None = None
         self._directory: NodeDirectory | None = None
         self._segments: QuorumSegments | None = None
 
     async def greet(self) -> Welcome:
-        """The hello of any of the nodes that were named.
+        """Connect to any seed node and return its handshake response.
 
-        Raises: Unavailable: none answers. InvalidRequest: they refuse us, or are no LogStore nodes.
+        Raises:
+            Unavailable: no node responds.
+            InvalidRequest: the nodes refuse this client, or are not LogStore nodes.
         """
         nodes = self._nodes()
         welcome = (await nodes.link()).welcome
-        await nodes.close()  # most clients need no more of it; the next request connects again
+        # Most clients never need this connection again, and the next request reconnects.
+        await nodes.close()
         return welcome
 
     @property
@@ -55,7 +59,7 @@ class Cluster:
 
     @property
     def segments(self) -> QuorumSegments:
-        """The one store of segments of kind quorum, whatever storage they are sealed to."""
+        """The store of ``quorum`` segments. There is one, whatever storage they are sealed to."""
         from woodpecker.segments.quorum.store import QuorumSegments
 
         if self._segments is None:
@@ -65,14 +69,14 @@ class Cluster:
         return self._segments
 
     def objects(self, url: str, storage: str) -> ObjectStore:
-        """A bucket read through nodes."""
+        """Return an object store that reads a bucket through the nodes."""
         from woodpecker.storage.through_nodes import ThroughNodes
 
         return ThroughNodes(url, storage, self._nodes())
 
     @property
     def transport(self) -> Transport:
-        """Makes links to nodes of this store; to those of another one it makes none."""
+        """The transport that connects to nodes of this store and refuses those of any other."""
         from woodpecker.app.store.proof import ProvenTransport
         from woodpecker.rpc.tcp import TcpTransport
 
@@ -83,7 +87,7 @@ class Cluster:
         return self._transport
 
     async def close(self) -> None:
-        """Close what was made."""
+        """Close the parts that were created."""
         for part in (self._segments, self._directory, self._any_node, self._transport):
             if part is not None:
                 await part.close()
@@ -96,11 +100,11 @@ class Cluster:
         return self._any_node
 
     async def _addresses(self) -> Sequence[str]:
-        """Those that are up, and those that were named."""
+        """Return the addresses of the nodes that are up, followed by the seed addresses."""
         if self.metadata is None:
             return self._seeds
         try:
             found = await self.directory.addresses()
-        except Unavailable:  # the metadata store is away
+        except Unavailable:  # The metadata store is unreachable.
             return self._seeds
         return list(dict.fromkeys((*found, *self._seeds)))

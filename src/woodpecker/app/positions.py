@@ -1,4 +1,4 @@
-"""Reads positions in a channel or topic as people type them, in a command or in the console."""
+"""Parses positions in a channel or topic as people type them, in a command or in the console."""
 
 from __future__ import annotations
 
@@ -17,19 +17,22 @@ Place = int | datetime | Tick | Position
 
 
 def start_of(text: str, flag: str = "--from") -> str | Place:
-    """Earliest, latest, or a place. Raises: InvalidRequest; ``flag`` is named."""
+    """Parse a start: ``earliest``, ``latest`` or a position.
+
+    Raises: InvalidRequest, whose message names ``flag``.
+    """
     return text if text in {"earliest", "latest"} else _place_of(text, flag, "earliest, latest")
 
 
 def end_of(text: str | None) -> str | Place | None:
-    """Of ``--to``, if given: tail, or a place. Raises: InvalidRequest."""
+    """Parse the value of ``--to``, if given: ``tail`` or a position. Raises: InvalidRequest."""
     if text is None or text in ("tail", "latest"):
         return text and "tail"
     return _place_of(text, "--to", "tail")
 
 
 def _place_of(text: str, flag: str, words: str) -> Place:
-    """A seq, seq.index, a time, tick:T."""
+    """Parse a seq, ``seq.index``, a time or ``tick:T``."""
     place = _PLACE.match(text)
     if place is not None:
         seq, index = place.groups()
@@ -44,13 +47,13 @@ def _place_of(text: str, flag: str, words: str) -> Place:
 
 
 def partition_of(text: str) -> tuple[str, int | None]:
-    """Topic and partition of ``TOPIC:PARTITION``; any other text is a topic with all its partitions."""
+    """Split ``TOPIC:PARTITION``. Any other text means a topic with all its partitions."""
     name, _, number = text.rpartition(":")
     return (name, int(number)) if name and number.isascii() and number.isdigit() else (text, None)
 
 
 def place_of(text: str) -> tuple[int | None, int | None]:
-    """A time as Kafka has them, or an offset. Raises: InvalidRequest."""
+    """Parse a position as (Kafka timestamp, None) or (None, offset). Raises: InvalidRequest."""
     from woodpecker.kafka.group_admin import EARLIEST, LATEST
 
     if text in ("earliest", "latest"):

@@ -1,4 +1,4 @@
-"""Composition root of clients of the streaming service over gRPC; its processes are in ``server``."""
+"""Builds gRPC clients of the streaming service. The service's processes are in ``server``."""
 
 from __future__ import annotations
 
@@ -41,17 +41,18 @@ def connect(
     key: str | None = None,
     key_file: PathLike | None = None,
 ) -> StreamingClient:
-    """Connect to a streaming service; ``async with`` the result.
+    """Connect to a streaming service. Use the result with ``async with``.
 
     Args:
-        addresses: ``host:port`` of any coordinators or nodes, a list or joined by commas; ``grpc://`` may
-            stand before each.
-        timeout_s: for how long a call or a message is tried before it fails.
-        name: shown to those it talks to.
+        addresses: ``host:port`` of any coordinators or nodes, as a list or joined by commas. Each
+            may start with ``grpc://``.
+        timeout_s: how long a call or a message is retried before it fails.
+        name: the name that this client shows to the service.
         secret, secret_file, tls_ca, tls_cert, tls_key: as for ``woodpecker.connect``.
-        key, key_file: of a user, as ``woodpecker user add`` has shown it; else ``WOODPECKER_KEY`` or
-            ``WOODPECKER_KEY_FILE``. It is never sent.
-    Raises: InvalidRequest: an address, a file, or the extra ``grpc`` is not installed.
+        key, key_file: a user's key, as printed by ``woodpecker user add``. The default is
+            ``WOODPECKER_KEY`` or ``WOODPECKER_KEY_FILE``. The key itself is never sent.
+
+    Raises: InvalidRequest: an address or a file is invalid, or the ``grpc`` extra is not installed.
     """
     access = make_access(
         os.environ,
@@ -71,9 +72,9 @@ def connect(
 
 
 def service_addresses(given: str | Sequence[str]) -> list[str]:
-    """``host:port`` of each, from a list or a text joined by commas; ``grpc://`` may stand before any.
+    """Parse a list or comma-separated text of addresses, removing any ``grpc://`` prefix.
 
-    Raises: InvalidRequest: one is no address.
+    Raises: InvalidRequest: one of them is not ``host:port``.
     """
     texts = given.split(",") if isinstance(given, str) else given
     addresses = [text.strip().removeprefix(SCHEME) for text in texts]
@@ -83,9 +84,9 @@ def service_addresses(given: str | Sequence[str]) -> list[str]:
 
 
 async def addresses_of(store: Client) -> list[str]:
-    """Where the service of an open store can be reached, by its records: the coordinator first.
+    """Return the service's addresses as recorded in an open store, the coordinator first.
 
-    Raises: Unavailable: nobody is on record.
+    Raises: Unavailable: no running process is recorded.
     """
     env = store.environment
     records = StreamRecords(env.catalog.store, env.runtime)
@@ -102,9 +103,9 @@ async def addresses_of(store: Client) -> list[str]:
 
 
 async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
-    """Where Kafka's clients reach each member that is on record as running, by the member's own address.
+    """Return the Kafka addresses of each member recorded as running, by the member's address.
 
-    In a copy of a store these may be members of the original: see ``store_proof.of_other_stores``.
+    In a copy of a store, these may be members of the original. See ``of_other_stores``.
     """
     env = store.environment
     records = StreamRecords(env.catalog.store, env.runtime)
@@ -122,13 +123,16 @@ async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
 
 
 def access_of(store: Client) -> AccessRecords:
-    """Who may do what in the service of an open store."""
+    """Return the users and grants of the service in an open store."""
     env = store.environment
     return AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
 
 
 def make_dialer(runtime: Runtime, access: Access, keyring: Keyring | None = None) -> GrpcDialer:
-    """``keyring``: of a process of the service. Raises: InvalidRequest: the extra is not installed, or a TLS file holds something else."""
+    """Create a gRPC dialer. A process of the service passes its ``keyring``.
+
+    Raises: InvalidRequest: the ``grpc`` extra is not installed, or a TLS file is invalid.
+    """
     try:
         import_grpc()
         from woodpecker.streaming.transport.grpc_client import GrpcDialer

@@ -1,4 +1,4 @@
-"""Reads moments as people type them: ``-5m``, ``1h``, ``2026-12-18`` or ``2026-12-18T10:00Z``."""
+"""Parses times as people type them: ``-5m``, ``1h``, ``2026-12-18`` or ``2026-12-18T10:00Z``."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ _DIGITS = re.compile(r"[\d.]*\Z")
 
 
 def moment_of(text: str, now: datetime | None = None) -> datetime | None:
-    """The moment that ``text`` names; None: it names none.
+    """Parse ``text`` as a point in time, or return None if it is not one.
 
-    Without a zone it is local time, which is told on stderr. A span is so long before ``now``.
+    A time without a zone is local time, and a note on stderr says so. A duration means that long
+    before ``now``.
     """
     seconds = seconds_in(text.removeprefix("-"))
     if seconds is not None:
@@ -27,7 +28,8 @@ def moment_of(text: str, now: datetime | None = None) -> datetime | None:
         except OverflowError:
             return None
     if _DIGITS.match(text):
-        return None  # a seq, or a place in a channel, that is too long for one
+        # A plain number is a seq or a channel position that was too long, and never a date.
+        return None
     try:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is not None:

@@ -1,4 +1,4 @@
-"""What blocking facades are made of: methods, iterators and queues that wait for a loop in another thread."""
+"""Parts of the blocking API: methods, iterators and queues that wait for another thread's loop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ A_co = TypeVar("A_co", covariant=True)
 
 
 class Facade(Protocol[A_co]):
-    """What a mirrored method needs: the asynchronous object and the way to its loop."""
+    """What ``mirror`` needs from a wrapper: the asynchronous object and the portal to its loop."""
 
     @property
     def _inner(self) -> A_co: ...
@@ -33,7 +33,7 @@ class Facade(Protocol[A_co]):
 def mirror(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[A], P], T]:
-    """The blocking form of a method whose result needs no wrapping."""
+    """Return the blocking form of an asynchronous method whose result needs no wrapping."""
 
     def call(self: Facade[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
         # Look the method up by name, because a subclass may override it.
@@ -45,17 +45,18 @@ def mirror(
 
 
 class Shown:
-    """Looks in a notebook and in a debugger as what it stands for."""
+    """Gives a wrapper the ``repr`` of the object it wraps, for notebooks and debuggers."""
 
     def __repr__(self) -> str:
-        return repr(vars(self)["_inner"])  # each class declares it with a type of its own
+        # Each subclass declares ``_inner`` with its own type, so it is looked up by name.
+        return repr(vars(self)["_inner"])
 
 
 class Handle:
-    """A handle that is left by ``with``."""
+    """A handle that is closed at the end of a ``with`` block."""
 
     def close(self) -> None:
-        """Let go of what is held; every handle has its own."""
+        """Release the handle's resources. Every subclass implements this."""
         raise NotImplementedError
 
     def __enter__(self) -> Self:
@@ -66,9 +67,9 @@ class Handle:
 
 
 class Walk(Handle, Iterator[T]):
-    """An asynchronous iterator, walked through by one thread at a time.
+    """A blocking iterator over an asynchronous one, for one thread at a time.
 
-    Leaving the loop and dropping it, ``close`` or ``with`` release everything.
+    Its resources are released by ``close``, by ``with``, or when the last reference is dropped.
     """
 
     def __init__(self, inner: AsyncIterator[T], portal: Portal) -> None:
@@ -89,11 +90,12 @@ class Walk(Handle, Iterator[T]):
         except Over:
             raise StopIteration from None
         except (KeyboardInterrupt, SystemExit):
-            self._is_closed = True  # cancelled in the middle: it must not look like an end
+            # The read was cancelled midway. The next call must not look like a normal end.
+            self._is_closed = True
             raise
 
     def close(self) -> None:
-        """Stop reading. Idempotent."""
+        """Stop reading. Calling this again has no effect."""
         self._is_closed = True
         if self._close.detach():
             with suppress(Closed):
@@ -101,11 +103,11 @@ class Walk(Handle, Iterator[T]):
 
 
 class Over(Exception):
-    """The iterator is at its end."""
+    """Signals that the asynchronous iterator is exhausted."""
 
 
 async def next_of(items: AsyncIterator[T]) -> T:
-    """The next item. Raises: Over."""
+    """Return the next item. Raises: Over, at the end."""
     try:
         return await anext(items)
     except StopAsyncIteration:
@@ -119,13 +121,13 @@ async def _aclose(items: AsyncIterator[Any]) -> None:
 
 
 def _drop(items: AsyncIterator[Any], portal: Portal) -> None:
-    """A reader nobody holds any more: close it without waiting, whatever thread this is."""
+    """Close an unreferenced reader without waiting. This may run in any thread."""
     with suppress(Closed):
-        portal.post(lambda: asyncio.ensure_future(_aclose(items)))  # noqa: TID251  nobody waits for it
+        portal.post(lambda: asyncio.ensure_future(_aclose(items)))  # noqa: TID251  nobody awaits it
 
 
 class Inbox:
-    """Calls of ``submit`` on their way into the loop; one wake-up serves many."""
+    """Queues calls of ``submit`` for the event loop, so that one wake-up serves many of them."""
 
     def __init__(self, portal: Portal) -> None:
         self._portal = portal
@@ -133,21 +135,23 @@ class Inbox:
         self._is_awake = False
 
     def put(self, submit: Callable[[], asyncio.Future[T]]) -> Future[T]:
-        """Have ``submit`` called in the loop, first in, first out. The future gets its result or error."""
+        """Call ``submit`` in the loop, in FIFO order. The future receives its result or error."""
         result: Future[T] = Future()
 
         def start() -> None:
             try:
                 inner = submit()
-            except Exception as error:  # noqa: BLE001  it belongs to whoever waits for the future
+            except Exception as error:  # noqa: BLE001  passed to whoever waits for the future
                 result.set_exception(error)
                 return
             inner.add_done_callback(functools.partial(_pass_on, result))
 
-        result.set_running_or_notify_cancel()  # it cannot be taken back
+        # Mark the future as running, because a queued call cannot be cancelled.
+        result.set_running_or_notify_cancel()
         self._calls.append(start)
         if not self._is_awake:
-            self._is_awake = True  # before posting: the loop may be done with it at once
+            # Set the flag before posting, because the loop may clear it at once.
+            self._is_awake = True
             try:
                 self._portal.post(self._take_in)
             except BaseException:
@@ -156,7 +160,8 @@ class Inbox:
         return result
 
     def _take_in(self) -> None:
-        self._is_awake = False  # before looking: what comes now wakes again
+        # Clear the flag before draining, so that a call that arrives now wakes the loop again.
+        self._is_awake = False
         while self._calls:
             self._calls.popleft()()
 

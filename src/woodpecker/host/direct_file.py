@@ -1,7 +1,8 @@
-"""Aligned memory, and files read and written around the page cache where the file system can.
+"""Aligned buffers, and files that bypass the page cache where the file system allows it.
 
-With O_DIRECT a write is followed by fdatasync: the disk has a cache of its own. Where O_DIRECT is
-refused, the file is opened with O_DSYNC, so that each buffered write is durable when it returns.
+With O_DIRECT, a write is followed by fdatasync because the disk has a cache of its own. Where
+O_DIRECT is refused, the file is opened with O_DSYNC, so each buffered write is durable when it
+returns.
 """
 
 from __future__ import annotations
@@ -26,21 +27,21 @@ NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 def make_buffer(size_bytes: int) -> mmap:
-    """A new zeroed buffer, page-aligned, in huge pages where it is large.
+    """Return a new zeroed, page-aligned buffer. A large one uses huge pages.
 
-    Direct reads into huge pages are twice as fast (measured), and taking 4 MiB in small pages costs
-    more time than filling them.
+    Direct reads into huge pages were measured to be twice as fast, and faulting in 4 MiB of small
+    pages takes longer than filling them.
     """
     if size_bytes < HUGE_BYTES:
         return mmap(-1, size_bytes)
     buffer = mmap(-1, -(-size_bytes // HUGE_BYTES) * HUGE_BYTES, MAP_PRIVATE | MAP_ANONYMOUS)
-    with suppress(OSError):  # a kernel without them
+    with suppress(OSError):  # The kernel may not support huge pages.
         buffer.madvise(MADV_HUGEPAGE)
     return buffer
 
 
 class DataFile:
-    """One open data file. Offsets and sizes are whole units wherever it is direct."""
+    """An open data file. With direct I/O, offsets and sizes are multiples of ``UNIT_BYTES``."""
 
     __slots__ = ("fd", "is_direct", "path")
 
@@ -51,9 +52,11 @@ class DataFile:
 
     @classmethod
     def open(cls, path: Path, flags: int, *, direct: bool = True, mode: int = 0o644) -> DataFile:
-        """Open with O_DIRECT if ``direct`` and the file system has it. Raises: OSError.
+        """Open a file, with O_DIRECT if ``direct`` is set and the file system supports it.
 
-        ``mode``: of a file that is made.
+        ``mode`` applies if the file is created.
+
+        Raises: OSError.
         """
         flags |= os.O_CLOEXEC
         if direct:
@@ -62,17 +65,22 @@ class DataFile:
             except OSError as error:
                 if error.errno != errno.EINVAL:
                     raise
-                flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT
+                flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT.
         return cls(os.open(path, flags | os.O_DSYNC, mode), path, is_direct=False)
 
     @classmethod
     def open_to_overwrite(cls, path: Path) -> DataFile | None:
-        """A file that has lost its old name; None, and it is deleted: somebody may still see it. Raises: OSError."""
+        """Open a renamed file for reuse (L31).
+
+        If anybody may still see its old contents, delete it and return None.
+
+        Raises: OSError.
+        """
         with suppress(OSError):
             file = cls.open(path, os.O_RDWR | os.O_NOFOLLOW)
             names = os.fstat(file.fd).st_nlink
             if may_overwrite(names=names, is_open_elsewhere=file.is_open_elsewhere()):
-                # Else each direct write has to drop the pages that readers left in the cache.
+                # Otherwise each direct write has to drop pages that readers left in the cache.
                 os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
                 return file
             file.close()
@@ -84,9 +92,10 @@ class DataFile:
         return os.fstat(self.fd).st_size
 
     def allocate(self, start: int, end: int) -> None:
-        """Make room for [start, end), where nothing is yet. Raises: OSError.
+        """Allocate the range [start, end), which must hold no data yet. Raises: OSError.
 
-        ext2, ext3 and jfs cannot; the C library then writes a byte to each block, which O_DIRECT refuses.
+        ext2, ext3 and jfs have no fallocate. The C library then writes one byte to each block,
+        which O_DIRECT refuses, so this method writes zeros instead.
         """
         try:
             os.posix_fallocate(self.fd, start, end - start)
@@ -98,24 +107,30 @@ class DataFile:
                     self.write(zeros[: min(ZEROS_BYTES, end - offset)], offset)
 
     def write(self, data: memoryview, offset: int) -> None:
-        """Write all of ``data``; durable only after ``sync``. Raises: OSError."""
+        """Write all of ``data``. It is durable only after ``sync``. Raises: OSError."""
         done = 0
         while done < len(data):
             count = os.pwrite(self.fd, data[done:], offset + done)
             end = done + count
             if end < len(data):
-                end -= end % UNIT_BYTES  # a short write: go on from a whole unit
+                end -= end % UNIT_BYTES  # After a short write, continue from a unit boundary.
             if end <= done:
                 raise OSError(errno.EIO, f"the file system wrote {count} bytes only")
             done = end
 
     def sync(self) -> None:
-        """Make everything written durable. Raises: OSError: never try again, the data may be lost."""
+        """Make everything written so far durable.
+
+        Raises: OSError. Never retry after it, because the data may be lost.
+        """
         if self.is_direct:
             os.fdatasync(self.fd)
 
     def read(self, into: memoryview, offset: int) -> int:
-        """Fill ``into`` from ``offset``; returns fewer bytes only at the end of the file."""
+        """Fill ``into`` from ``offset``.
+
+        The count returned is short only at the end of the file.
+        """
         done = 0
         while done < len(into):
             count = os.preadv(self.fd, [into[done:]], offset + done)
@@ -123,18 +138,21 @@ class DataFile:
                 break
             done += count
             if self.is_direct and count % UNIT_BYTES:
-                break  # the end of the file: a direct read cannot go on from here
+                break  # This is the end of the file, and a direct read cannot continue unaligned.
         return done
 
     def drop_cache(self) -> None:
-        """Have the next reads come from the disk."""
+        """Make the next reads come from the disk."""
         if not self.is_direct:
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def is_open_elsewhere(self) -> bool:
-        """Whether any process may have it open or mapped besides: Linux grants a write lease only if none has."""
+        """Return whether any process may have the file open or mapped besides this descriptor.
+
+        Linux grants a write lease only if none has.
+        """
         try:
-            # Whoever opens it during the lease has a signal sent to us, and the usual SIGIO ends a process.
+            # Opening the file during the lease signals us, and the default SIGIO would kill us.
             fcntl.fcntl(self.fd, fcntl.F_SETSIG, signal.SIGURG)
             fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
             fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)

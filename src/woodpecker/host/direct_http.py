@@ -10,7 +10,10 @@ from ssl import SSLContext
 def open_directly(
     request: str | urllib.request.Request, *, timeout_s: float, tls: SSLContext | None = None
 ) -> HTTPResponse:
-    """Like ``urlopen``, but ignores ``http_proxy``, which is set to reach a bucket. Raises: OSError."""
+    """Like ``urlopen``, but ignores ``http_proxy``, which is meant for reaching a bucket.
+
+    Raises: OSError.
+    """
     opener = urllib.request.OpenerDirector()
     for handler in (
         # The HTTPS handler loads the system's certificates, so it is built only when it is needed.

@@ -1,4 +1,4 @@
-"""Home directories, which users of containers often have none of."""
+"""Finds home directories, which users in containers often do not have."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from woodpecker.errors import InvalidRequest
 
 
 def home_of(environ: Mapping[str, str]) -> Path | None:
-    """The home of whoever runs this; None: HOME is not set, and the system does not know this user."""
+    """Return the user's home, or None if HOME is unset and the system does not know the user."""
     if environ.get("HOME"):
         return Path(environ["HOME"])
     try:
@@ -20,7 +20,7 @@ def home_of(environ: Mapping[str, str]) -> Path | None:
 
 
 def expanded(path: str | os.PathLike[str]) -> Path:
-    """A path in which ``~`` may stand for a home. Raises: InvalidRequest: there is no such home."""
+    """Expand ``~`` in a path. Raises: InvalidRequest: there is no such home directory."""
     try:
         return Path(path).expanduser()
     except RuntimeError:

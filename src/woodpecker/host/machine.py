@@ -1,4 +1,4 @@
-"""What this process and machine use: processor time, memory, descriptors, load."""
+"""Measures the resource use of processes and the machine: CPU time, memory, descriptors, load."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ OWN = "self"
 
 
 def now() -> float:
-    """Seconds, monotonic, the same clock in every process of this machine."""
+    """Return monotonic seconds from a clock that all processes on this machine share."""
     return time.monotonic()
 
 
 def cpu_seconds() -> float:
-    """Processor time of this process so far, all threads."""
+    """Return the CPU time that all threads of this process have used."""
     return time.process_time()
 
 
 def cpu_seconds_of(pid: int) -> float:
-    """Processor time of another process so far; 0 where the system does not tell."""
+    """Return the CPU time that another process has used, or 0 if the system does not report it."""
     return sum(user_and_kernel_seconds(pid))
 
 
 def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
-    """The same, apart."""
+    """Return a process's user and kernel CPU time, or zeros if the system does not report them."""
     try:
         fields = (_PROC / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -39,9 +39,10 @@ def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
 
 
 def interpreter_build() -> str:
-    """``optimised`` or ``plain``: compiled with profiles of its own runs, or not; plain ones are a fifth slower.
+    """Return ``optimised`` if Python was built with profile-guided optimisation, else ``plain``.
 
-    Distributions do not say so in their settings, but link such an interpreter without its library.
+    Plain builds are about a fifth slower. Distributions do not record the option in their build
+    settings, but they link an optimised interpreter without the shared libpython.
     """
     says_so = "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS"))
     try:
@@ -52,18 +53,18 @@ def interpreter_build() -> str:
 
 
 def load_average() -> tuple[float, float, float]:
-    """Over 1, 5 and 15 minutes."""
+    """Return the load averages over 1, 5 and 15 minutes."""
     return os.getloadavg()
 
 
 def forget_peak(pid: int | str = OWN) -> None:
-    """Let ``peak_rss_mb`` count from now on, where the system can."""
+    """Reset the value of ``peak_rss_mb``, if the system allows it."""
     with suppress(OSError):
         (_PROC / str(pid) / "clear_refs").write_text("5")
 
 
 def peak_rss_mb(pid: int | str = OWN) -> float:
-    """Most memory (10^6 bytes) the process had resident since ``forget_peak``."""
+    """Return the peak resident memory since ``forget_peak``, in units of 10^6 bytes."""
     value = _status(pid, "VmHWM")
     if value or pid != OWN:
         return value
@@ -71,12 +72,12 @@ def peak_rss_mb(pid: int | str = OWN) -> float:
 
 
 def rss_mb(pid: int | str = OWN) -> float:
-    """Resident memory now, 10^6 bytes."""
+    """Return the current resident memory, in units of 10^6 bytes."""
     return _status(pid, "VmRSS")
 
 
 def open_descriptors(pid: int | str = OWN) -> int:
-    """Descriptors of the process, where the system tells; else 0."""
+    """Return the number of open file descriptors, or 0 if the system does not report it."""
     try:
         return len(os.listdir(_PROC / str(pid) / "fd"))
     except OSError:

@@ -1,8 +1,8 @@
-"""Whose new files and directories are: they fit the directory they are made in.
+"""Gives new files and directories the owner and group permissions of their parent directory.
 
-Several users may care for one store: that of a service, and root in a nightly job. What one of them made must not
-stop the others. Only what is open is changed, never a name: whoever owns the directory could have put something else
-there meanwhile.
+Several users may work on one store, such as a service account and root in a nightly job. What one
+of them creates must not lock out the others. Changes go through open descriptors and never through
+paths, because the directory's owner could have put something else at the path in the meantime.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from pathlib import Path
 
 
 def fit_in(made: int, directory: str | Path) -> None:
-    """Give an open file just made in ``directory`` its owner, if we may, and its group's right to write.
+    """Give a new, open file the owner of ``directory``, if allowed, and its group write access.
 
-    Never raises: whoever made it can use it anyway.
+    This never raises, because the creator can use the file either way.
     """
     with suppress(OSError):
         around, own = os.stat(directory), os.fstat(made)
@@ -32,9 +32,9 @@ def fit_in(made: int, directory: str | Path) -> None:
 
 
 def fit_directory(path: str | Path) -> None:
-    """The same for a directory just made, which is empty.
+    """Apply ``fit_in`` to a newly created directory, if it is still empty.
 
-    Whoever first uses a directory of the store calls this too: its maker may not have got so far.
+    The first user of a store's directory also calls this, in case its creator did not get that far.
     """
     with suppress(OSError):
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)

@@ -1,7 +1,7 @@
-"""Servers of others that Woodpecker can start, for development and tests: where they are found.
+"""Finds the third-party servers that Woodpecker can start for development and tests.
 
-On the path first, then where ``make servers`` puts them in a clone, then in the packages of PyPI that the
-extra ``testing`` once brought.
+The search covers the path first, then the folder that ``make servers`` fills in a clone, then the
+PyPI packages that the ``testing`` extra used to install.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 
 from woodpecker.errors import NotFound
 
-MADE = Path(__file__).resolve().parents[3] / ".cache" / "servers" / "bin"  # in a clone
+MADE = Path(__file__).resolve().parents[3] / ".cache" / "servers" / "bin"  # Only in a clone.
 _SOURCES = {
     "etcd": "apt install etcd-server",
     "weed": "SeaweedFS, from conda-forge or github.com/seaweedfs/seaweedfs/releases",
@@ -28,7 +28,7 @@ _ELF = b"\x7fELF"
 
 
 def how_to_get(name: str) -> str:
-    """One line for whoever misses the program."""
+    """Return one line that explains how to install a missing program."""
     return f"no {name} on the path: {_SOURCES[name]} (in a clone: make servers)"
 
 
@@ -37,16 +37,16 @@ HOW_TO_GET_S3 = how_to_get("weed")
 
 
 class ProgramMissing(NotFound):
-    """A server of others is not installed; the text says how to get it."""
+    """A third-party server is not installed. The message says how to get it."""
 
 
 def find_program(name: str) -> Path | None:
-    """Where the program is, or None."""
+    """Return the path of a program, or None if it is not installed."""
     return next(_found(name), None)
 
 
 def require_program(name: str) -> Path:
-    """Where the program is. Raises: ProgramMissing."""
+    """Return the path of a program. Raises: ProgramMissing."""
     found = find_program(name)
     if found is None:
         raise ProgramMissing(how_to_get(name))
@@ -54,23 +54,26 @@ def require_program(name: str) -> Path:
 
 
 def find_etcd() -> Path | None:
-    """The etcd to use, or None."""
+    """Return the path of the etcd to use, or None."""
     return find_program("etcd")
 
 
 def find_newer_etcd() -> Path | None:
-    """An etcd beside that of Debian, which is older: what ``make servers`` made, or a package's; or None."""
+    """Return an etcd from ``make servers`` or a PyPI package, or None. Debian's is older."""
     return next((path for path in _found("etcd") if path.parent not in _system()), None)
 
 
 def find_weed() -> Path | None:
-    """SeaweedFS (``weed``), or None."""
+    """Return the path of SeaweedFS (``weed``), or None."""
     return find_program("weed")
 
 
 @cache
 def weed_alone(program: Path) -> tuple[str, ...]:
-    """Arguments that have ``weed mini`` serve S3 only; newer ones have more services, on ports of their own."""
+    """Return the arguments that make ``weed mini`` serve S3 only.
+
+    Newer versions would otherwise start more services on ports of their own.
+    """
     done = subprocess.run(  # noqa: S603  a program that was found
         [program, "mini", "-h"], capture_output=True, text=True, check=False
     )
@@ -104,7 +107,7 @@ def _packaged(name: str) -> Iterator[Path]:
 
 
 def _is_program(path: Path) -> bool:
-    # Not a wrapper script, as packages install: a signal would end the script only.
+    # Skip the wrapper scripts that packages install, because a signal would stop only the script.
     if shutil.which(str(path)) is None:
         return False
     with path.open("rb") as file:

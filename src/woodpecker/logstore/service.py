@@ -1,4 +1,4 @@
-"""Names that were here before ``server`` was; programs may still import them."""
+"""Re-exports names that moved to ``woodpecker.server``, for programs that still import them."""
 
 from woodpecker.server.roles.logstore import Ready, Service, ServiceSettings, make_settings
 

@@ -1,11 +1,8 @@
-"""One server process: the roles it has, the store that they share, one port for probes and metrics.
+"""A server process: its roles, the store that they share, and one port for probes and metrics.
 
-A **role** is one thing that the process serves, in a file of its own beside this one: ``logstore.py`` a journal,
-``streaming.py`` channels. Whoever adds one writes a class with the members of ``Role`` and puts it into the list of
-a ``Process``.
-
-Start: HTTP, so that a long recovery can be watched; then the roles in their order. End: in the opposite order,
-whatever each role has put into ``parts``. A role that cannot go on calls ``fail``, and the process ends with that.
+A role is one thing that the process serves, and each has a file in ``roles/``. For example,
+``logstore.py`` serves a journal and ``streaming.py`` serves channels. To add one, implement
+``Role`` and pass it to a ``Process``.
 """
 
 from __future__ import annotations
@@ -40,7 +37,10 @@ T = TypeVar("T")
 
 
 def is_on(values: Mapping[str, Any], name: str) -> bool:
-    """Whether a setting is on, as by default. Raises: InvalidRequest: it is neither on nor off."""
+    """Return whether an on/off setting is on, which is the default.
+
+    Raises: InvalidRequest: it is neither on nor off.
+    """
     value = values.get(name, "on")
     if value not in ("on", "off"):
         raise InvalidRequest(f"{name}={value!r}: must be on or off")
@@ -49,12 +49,12 @@ def is_on(values: Mapping[str, Any], name: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessBase:
-    """What all roles of a process share.
+    """The settings that all roles of a process share.
 
     Attributes:
-        area: of its log lines: ``woodpecker.<area>``.
-        title: what it calls itself in them: "node n1".
-        background: whether its client seals, trims and collects.
+        area: names the logger, ``woodpecker.<area>``.
+        title: what the process calls itself in log lines, such as "node n1".
+        background: whether its client runs sealing, retention and garbage collection.
     """
 
     area: str
@@ -68,38 +68,50 @@ class ProcessBase:
 
 
 class Role(Protocol):
-    """One thing that a process serves. All but ``start`` must be cheap, and work before it was called."""
+    """One thing that a process serves.
+
+    All members except ``start`` must be cheap, and must work before ``start`` is called.
+    """
 
     async def start(self, process: Process[Any]) -> None:
-        """Serve. What must be ended goes into ``process.parts`` as soon as it is there.
+        """Start serving. Add anything that needs closing to ``process.parts`` as soon as it exists.
 
-        Raises: WoodpeckerError: the process ends. Waits with ``process.patiently`` while a store is away.
+        Use ``process.patiently`` to wait while a store is unreachable.
+
+        Raises: WoodpeckerError, which ends the process.
         """
 
     @property
     def waits_for(self) -> str:
-        """Why ``/readyz`` says no; "": it is ready."""
+        """The reason why ``/readyz`` fails, or "" if the role is ready."""
 
     def status(self) -> dict[str, Any]:
-        """Its part of ``/status``: the members of all roles stand in one object."""
+        """Return this role's fields of ``/status``. The fields of all roles share one object."""
 
     def collector(self, status: dict[str, Any]) -> Collector:
-        """Its own metrics, made of the whole ``/status`` and what it looks at now; collected in a thread."""
+        """Return this role's metrics, built from the whole ``/status`` and its current state.
+
+        The collector is then called in another thread.
+        """
 
 
 class Process(Generic[Facts]):
-    """See the module. ``start``, then ``run``, and ``close`` whatever came of them. One event loop.
+    """Starts, runs and stops the roles of a server process on one event loop.
+
+    Call ``start``, then ``run``, and always ``close``. HTTP starts first, so that a long recovery
+    can be watched, and the roles follow in order. Shutdown closes whatever the roles added to
+    ``parts``, in reverse order. A role that cannot continue calls ``fail``, which ends the process.
 
     Args:
-        ready: the facts of the ready line, asked for once all roles serve.
+        ready: returns the contents of the ready line. It is called once all roles serve.
 
     Attributes:
-        registry: what was counted; served as metrics.
-        observer: takes what all parts count and tell.
-        parts: what is ended at the end, the last one first.
-        http: ``host:port`` of probes and metrics; "": there are none.
-        error: why it ends; None: it does not, or was asked to.
-        is_leaving: its end has begun.
+        registry: the metrics that the process serves.
+        observer: receives the measurements and events of all parts.
+        parts: what is closed at shutdown, the last one first.
+        http: ``host:port`` of probes and metrics, or "" if there are none.
+        error: the failure that ends the process, or None if it has not failed.
+        is_leaving: shutdown has begun.
     """
 
     def __init__(
@@ -122,9 +134,9 @@ class Process(Generic[Facts]):
         self._log = logging.getLogger(f"woodpecker.{base.area}")
 
     async def start(self) -> Facts:
-        """Everything up to the point where all roles serve. While the store is away it waits.
+        """Start HTTP and all roles, waiting for as long as the store is unreachable.
 
-        Raises: Unavailable: an address is in use. What the roles raise.
+        Raises: Unavailable if an address is in use, and whatever the roles raise.
         """
         if self.base.http is not None:
             server = HttpServer(self.base.http, self._pages(), self._site())
@@ -136,7 +148,7 @@ class Process(Generic[Facts]):
         return self._ready()
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Serve until ``stop`` is set. Raises: the error that a role has failed with."""
+        """Serve until ``stop`` is set. If a role fails, raise its error."""
         stopping = self.runtime.spawn(stop.wait(), "wait for a signal")
         stopping.add_done_callback(lambda _: self._ended.set())
         try:
@@ -147,7 +159,7 @@ class Process(Generic[Facts]):
             raise self.error
 
     async def close(self) -> None:
-        """End all parts in order. Bounded: what does not end in time is left, with a line in the log."""
+        """Close all parts in reverse order. After ``CLOSE_TIMEOUT_S``, log an error and give up."""
         self.is_leaving = True
         self._log.info("%s ends", self.base.title)
         try:
@@ -159,9 +171,9 @@ class Process(Generic[Facts]):
     # --- for roles ---
 
     async def store(self) -> Client:
-        """The client of the store, open; one for all roles. Waits while the store is away.
+        """Return the open store client that all roles share, waiting while it is unreachable.
 
-        Raises: InvalidRequest: a setting, or a store that cannot be.
+        Raises: InvalidRequest: a setting or the store is invalid.
         """
         if self._store is None:
             self._store = await self.patiently(lambda: self._connect().open())
@@ -169,14 +181,18 @@ class Process(Generic[Facts]):
         return self._store
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
-        """A step of the start, repeated while the store is away: this process may come back before it does."""
+        """Retry a startup step while the store is unreachable.
+
+        After an outage, this process may come back before the store does.
+        """
         backoff, said = Backoff(self.runtime), ""
         while True:
             try:
                 return await step()
             except (Unavailable, OutcomeUnknown) as error:
                 task = asyncio.current_task()
-                if task is not None and task.cancelling():  # the step's own end has covered that
+                # The step's cleanup may have replaced a cancellation with this error.
+                if task is not None and task.cancelling():
                     raise asyncio.CancelledError from error
                 if str(error) != said:
                     said = str(error)
@@ -186,7 +202,7 @@ class Process(Generic[Facts]):
                 await backoff.pause()
 
     def fail(self, error: WoodpeckerError) -> None:
-        """End the process. The first reason is the one that is told."""
+        """End the process with an error. Only the first error is reported."""
         if self.error is None and not self.is_leaving:
             self._log.critical("%s", error)
             self.error = error
@@ -212,7 +228,7 @@ class Process(Generic[Facts]):
     # --- HTTP ---
 
     def _site(self) -> Site | None:
-        """What people see beside the pages for machines; None: nothing."""
+        """Return the web console to serve beside the probes and metrics, or None."""
         return None
 
     def _pages(self) -> dict[str, Look]:
@@ -225,7 +241,10 @@ class Process(Generic[Facts]):
 
     @property
     def waits_for(self) -> str:
-        """What it is not ready for; "": it is. Who restarts processes one by one waits for this before the next."""
+        """The reason why the process is not ready, or "" if it is.
+
+        A rolling restart waits for readiness before it moves on to the next process.
+        """
         if self.is_leaving:
             return "leaving"
         if self.error is not None:
@@ -235,14 +254,14 @@ class Process(Generic[Facts]):
         return next(filter(None, (role.waits_for for role in self._roles)), "")
 
     def status(self) -> dict[str, Any]:
-        """What ``/status`` shows."""
+        """Return the contents of ``/status``."""
         found: dict[str, Any] = {"ready": not self.waits_for, "version": __version__}
         for role in self._roles:
             found |= role.status()
         return found
 
     def _health(self) -> Callable[[], Page]:
-        """Whether to leave the process alone: its loop answers, and it has not failed."""
+        """Answer the liveness probe, which passes if the loop responds and no role has failed."""
         if self.error is None:
             return lambda: Page(body=b"ok\n")
         text = f"{self.error}\n".encode()
@@ -264,7 +283,7 @@ class Process(Generic[Facts]):
         return make
 
     def _metrics_page(self) -> Callable[[], Page]:
-        """What observers counted, then the roles themselves."""
+        """Serve the observer's metrics, followed by those of the roles."""
         status, own = self.status(), CollectorRegistry()
         for role in self._roles:
             own.register(role.collector(status))

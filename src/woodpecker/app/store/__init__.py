@@ -1,1 +1,1 @@
-"""How a directory or a bucket is recognised as a store, and as which one."""
+"""Recognises whether a directory or a bucket holds a store, and which one."""

@@ -1,4 +1,4 @@
-"""The directory of a store on a disk: what lies there, and what that says of the store."""
+"""The layout of a store's local directory, and the checks made before it is used."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from woodpecker.storage.local_records import RECORD_SUFFIX
 SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
 _OWN_ENTRIES = {OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
 _OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
-_MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # a store has one of them at least
-_OF_THE_SYSTEM = {"lost+found"}  # what a fresh file system holds
+_MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # A store has at least one of these.
+_OF_THE_SYSTEM = {"lost+found"}  # Present on a fresh file system.
 
 
 def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
-    """Whether the metadata of the store at ``path`` is in SQLite, else it is beside the objects.
+    """Return whether the store at ``path`` keeps its metadata in SQLite, not with the objects.
 
-    A store that was moved to another kind of file system keeps what it has.
+    A store that was moved to another kind of file system keeps the form that it has.
 
     Args:
-        is_local: the file system is one where a new store would use SQLite.
+        is_local: the file system is one on which a new store would use SQLite.
     """
     if (path / SQLITE_FILE).exists():
         return True
@@ -32,7 +32,7 @@ def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
 
 
 def check_sqlite_place(path: Path, file_system: str) -> None:
-    """Metadata in SQLite is written on one machine only. Raises: InvalidRequest."""
+    """Refuse to write SQLite metadata that other machines may share. Raises: InvalidRequest."""
     if file_system in SHARED_FILE_SYSTEMS and (path / SQLITE_FILE).exists():
         raise InvalidRequest(
             f"the store at {path} was made on a local disk, and now lies on a file system ({file_system}) that "
@@ -42,7 +42,10 @@ def check_sqlite_place(path: Path, file_system: str) -> None:
 
 
 def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
-    """A directory that holds something else is not turned into a store."""
+    """Check that a directory is a usable store or may become one.
+
+    A directory that holds anything else is never turned into a store.
+    """
     exists = path.exists()
     if exists and not path.is_dir():
         raise InvalidRequest(f"{path} is not a directory")

@@ -1,7 +1,7 @@
-"""What says that a place is a Woodpecker store, and which one (keys ``woodpecker.json``, ``meta/store``).
+"""The markers that identify a store (keys ``woodpecker.json`` and ``meta/store``).
 
-The marker lies in the object store and in the metadata store, with the same id: a bucket whose
-metadata is looked for in the wrong place, or two stores over one root, are told apart at once.
+The object store and the metadata store each hold a marker with the same id. This reveals at once
+when a bucket is paired with the wrong metadata, or when two stores share one root.
 """
 
 from __future__ import annotations
@@ -26,13 +26,15 @@ TRIES = 5
 async def check_store(
     objects: ObjectStore, metadata: MetadataStore, *, new_id: str, may_create: bool
 ) -> str:
-    """Make sure that both places belong to one store, making a new one of empty places.
+    """Check that objects and metadata belong to one store, and create it if both are empty.
 
     Returns: the store's id.
+
     Raises:
-        NotFound: there is no store and none may be made.
-        InvalidRequest: the places belong to different stores, hold something else, or were written
-        by a newer version. Unavailable: a place is away.
+        NotFound: there is no store and none may be created.
+        InvalidRequest: the two belong to different stores, hold something else, or were written by
+            a newer version.
+        Unavailable: one of them is unreachable.
     """
     for _ in range(TRIES):
         in_objects = await store_at(objects)
@@ -55,7 +57,10 @@ async def check_store(
 
 
 async def check_metadata(metadata: MetadataStore, store_id: str) -> None:
-    """Make sure that the metadata is of that store. Raises: InvalidRequest, Unavailable."""
+    """Check that the metadata belongs to store ``store_id``.
+
+    Raises: InvalidRequest, Unavailable.
+    """
     found = await _in_metadata(metadata)
     if found != store_id:
         raise InvalidRequest(
@@ -84,9 +89,11 @@ def _refuse_strangers(
 
 
 async def store_at(objects: ObjectStore) -> str | None:
-    """Id of the store whose objects lie there; None: of none.
+    """Return the id of the store that owns these objects, or None if there is no marker.
 
-    Raises: Unavailable; InvalidRequest, NotFound: credentials or bucket refused.
+    Raises:
+        Unavailable: the object store is unreachable.
+        InvalidRequest, NotFound: the credentials or the bucket were refused.
     """
     try:
         data, _ = await objects.get(keys.STORE_MARKER)
@@ -105,10 +112,11 @@ async def _in_metadata(metadata: MetadataStore) -> str | None:
 
 
 async def _refuse_occupied(objects: ObjectStore) -> None:
-    """A place that holds something else is not turned into a store."""
+    """Refuse to create a store in a location that holds something else."""
     async for page in objects.list(""):
         strangers = [i.key for i in page if not i.key.startswith(("meta/", "probe/"))]
-        if strangers and await store_at(objects) is None:  # else another client was faster
+        # If the marker exists by now, another client has just created the store.
+        if strangers and await store_at(objects) is None:
             raise InvalidRequest(
                 f"{objects.url} is not a Woodpecker store and is not empty (it holds "
                 f"{strangers[0]!r}): use an empty directory or prefix"
@@ -116,7 +124,7 @@ async def _refuse_occupied(objects: ObjectStore) -> None:
 
 
 async def _refuse_other_root(objects: ObjectStore, metadata: MetadataStore) -> None:
-    """Metadata that knows logs has its objects somewhere: taken for empty here, they would be lost."""
+    """Refuse to pair metadata that lists logs with an empty root, which would lose their data."""
     if await metadata.list(keys.LOGS, limit=1) and await store_at(objects) is None:
         raise InvalidRequest(
             f"the metadata at {metadata.url} is of a store whose objects are not at {objects.url}: "
@@ -129,7 +137,7 @@ async def _put_metadata(metadata: MetadataStore, store_id: str) -> None:
     try:
         await metadata.put(METADATA_KEY, value, expect=None)
     except (Conflict, OutcomeUnknown):
-        return  # the next look tells
+        return  # The caller reads the marker again and learns the outcome.
 
 
 async def _put_objects(objects: ObjectStore, store_id: str) -> None:

@@ -1,9 +1,10 @@
-"""Storages that logs were given later (``log alter --storage``): is that really the place that holds their segments?
+"""Verifies that a storage added with ``log alter --storage`` really holds its logs' segments.
 
-A wrong endpoint, an empty mount point or a bucket made anew answers "nothing is there" in good faith, and a
-take-over would end a segment as empty. So each storage has a marker of each store that uses it (key
-``stores/<store id>``), and nothing is believed about it before the marker was seen. Storages from before there
-were markers get one as soon as anything that the manifests list is found there.
+A wrong endpoint, an empty mount point or a recreated bucket reports that nothing is there, and a
+takeover would then close a segment as empty. So each storage holds a marker for every store that
+uses it (key ``stores/<store id>``), and its responses are not trusted until the marker has been
+seen. A storage that predates markers gets one as soon as anything listed in the manifests is found
+there.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
 
 
 class Claims:
-    """What a store knows of the storages of its logs: their markers, and what ought to be there.
+    """Reads and writes a store's markers, and checks unmarked storages against the manifests.
 
     Args:
-        main: the store's own objects, where pages of old segments lie.
+        main: the store's own object store, which holds the pages that list old segments.
     """
 
     def __init__(
@@ -40,7 +41,10 @@ class Claims:
         self._writes = writes
 
     async def is_marked(self, objects: ObjectStore) -> bool:
-        """Whether the marker of this store is there. Raises: Unavailable, Corrupt, InvalidRequest."""
+        """Return whether this store's marker is there.
+
+        Raises: Unavailable, Corrupt, InvalidRequest.
+        """
         key = keys.place_marker(self._store_id)
         try:
             data, _ = await objects.get(key)
@@ -50,7 +54,10 @@ class Claims:
         return marker.store_id == self._store_id
 
     async def mark(self, objects: ObjectStore) -> None:
-        """Leave the marker, unless this client only reads. Raises: OutcomeUnknown, Unavailable, ..."""
+        """Write the marker, unless this client is read-only.
+
+        Raises: OutcomeUnknown, Unavailable and the other errors of ``ObjectStore.create``.
+        """
         if not self._writes:
             return
         value = records.encode_store_marker(StoreMarker(store_id=self._store_id))
@@ -60,12 +67,14 @@ class Claims:
             return
 
     async def check_unmarked(self, storage: str, objects: ObjectStore, *, begins: bool) -> bool:
-        """Judge a storage without marker by what the manifests list there.
+        """Validate a storage that has no marker against what the manifests list there.
 
         Args:
-            begins: something is about to be written: an open segment need not be there yet.
-        Returns: whether it is ours for certain. False: nothing of ours is expected there.
-        Raises: InvalidRequest: something is missing, so this is another place.
+            begins: a write is about to happen, so an open segment need not exist there yet.
+
+        Returns: True if the storage is certainly ours, False if nothing of ours is expected there.
+
+        Raises: InvalidRequest: expected data is missing, so this is a different storage.
         """
         missing = None
         async for manifest, segment in self._listed(storage):
@@ -74,7 +83,8 @@ class Claims:
             if segment.end is not None or not begins:
                 missing = missing or manifest.name
             elif missing is None:
-                return True  # its writer begins here; who looks elsewhere will miss the marker
+                # The writer starts here. A client that looks elsewhere will find no marker.
+                return True
         if missing is None:
             return False
         raise InvalidRequest(
@@ -84,7 +94,7 @@ class Claims:
         )
 
     async def _listed(self, storage: str) -> AsyncIterator[tuple[Manifest, Segment]]:
-        """One segment of each log that has any there, a closed one if there is one."""
+        """Yield one segment of each log that has any in this storage, preferring a closed one."""
         for name in await self._catalog.names():
             manifest = (await self._catalog.load(name)).manifest
             if manifest is None or storage not in manifest.storages:
@@ -106,9 +116,9 @@ async def _holds(objects: ObjectStore, log_id: str) -> bool:
 
 
 class GuardedStore:
-    """A storage of some logs, of which nothing is told before it has shown that it is theirs.
+    """An ``ObjectStore`` that verifies an added storage before it passes on any request.
 
-    ``is_known`` True: it was marked just now.
+    ``is_known`` is True once the storage is verified, or if the caller has just marked it.
     """
 
     def __init__(
@@ -122,7 +132,6 @@ class GuardedStore:
 
     @property
     def url(self) -> str:
-        """See the port, as for all below."""
         return self._inner.url
 
     async def create(self, key: str, data: Buffer) -> str:
@@ -159,7 +168,7 @@ class GuardedStore:
         await self._inner.delete(keys)
 
     async def probe(self, feature: Feature) -> str | None:
-        await self._check(begins=True)  # asked before something is written
+        await self._check(begins=True)  # A probe precedes a write.
         return await self._inner.probe(feature)
 
     def local_path(self, key: str) -> Path | None:
@@ -184,6 +193,7 @@ class GuardedStore:
     async def _mark(self, *, must: bool) -> None:
         try:
             await self._claims.mark(self._inner)
-        except WoodpeckerError:  # we may only read here, and what was listed has been found
+        except WoodpeckerError:
+            # This client may have read access only, and the listed data has been found.
             if must:
                 raise

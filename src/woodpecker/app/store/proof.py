@@ -1,7 +1,8 @@
-"""Links only to nodes that have the same store as this client: those of the original of a copy are left alone.
+"""Keeps the client of a copied store from connecting to the nodes of the original.
 
-A copy of a store holds the records of the original's nodes, with addresses where they may live. Each process is
-asked once (``core/proofs.py``); while the metadata store is away, nodes that were asked before can be used.
+A copy of a store contains the records of the original's nodes, which may still be running at those
+addresses. Each process is asked once to prove that it has our store (``core/proofs.py``). While the
+metadata store is unreachable, nodes that have already done so remain usable.
 """
 
 from __future__ import annotations
@@ -15,16 +16,17 @@ from woodpecker.rpc.base import Link, Transport
 from woodpecker.runtime.runtime import Runtime
 
 PROOF_TIMEOUT_MS = 10_000
-BEAT_TIMEOUT_MS = 6_000.0  # nodes that give no proofs beat every second or two
+BEAT_TIMEOUT_MS = 6_000.0  # Nodes that cannot give proofs write a heartbeat every second or two.
 
 HOW_TO_DETACH = "`woodpecker backup` of the original and `restore` make a store of its own"
 
 
 class ProvenTransport:
-    """``Transport`` that gives out a link once its node has shown that it has our store.
+    """A ``Transport`` that returns a link only after the node has proved that it has our store.
 
     Attributes:
-        metadata: of this client; None: not known yet, and the nodes were named by a person.
+        metadata: this client's metadata store. While it is None, the user has named the nodes and
+            no proof is required.
     """
 
     def __init__(self, transport: Transport, runtime: Runtime) -> None:
@@ -34,7 +36,10 @@ class ProvenTransport:
         self.metadata: MetadataStore | None = None
 
     async def connect(self, address: str, *, timeout_ms: int) -> Link:
-        """See the port. Raises also: InvalidRequest: the node has another store, this one is a copy."""
+        """Connect as ``Transport.connect`` does, then verify the node.
+
+        Raises: InvalidRequest also if the node has another store, of which ours is a copy.
+        """
         link = await self._transport.connect(address, timeout_ms=timeout_ms)
         try:
             await self._check(address, link)
@@ -44,7 +49,6 @@ class ProvenTransport:
         return link
 
     async def close(self) -> None:
-        """See the port."""
         await self._transport.close()
 
     async def _check(self, address: str, link: Link) -> None:

@@ -1,4 +1,4 @@
-"""URLs of stores as people write them, and as others may see them."""
+"""Normalises store URLs as people type them, and strips credentials from URLs that are shared."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ONE_SLASH = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):/(?!/)")
 
 
 def as_url(url: str | os.PathLike[str]) -> str:
-    """A URL as it was meant; a path as ``file://``."""
+    """Normalise a URL, repairing missing slashes. A path becomes a ``file://`` URL."""
     text = os.fspath(url)
     if isinstance(url, str):
         text = setting_of(text) or text
@@ -28,13 +28,16 @@ def as_url(url: str | os.PathLike[str]) -> str:
 
 
 def public_store_url(url: str | os.PathLike[str]) -> str:
-    """The URL of a store as others can use it: without secrets, and without whose credentials to take."""
+    """Return a store's URL for others to use, without secrets or a choice of credentials."""
     settings = parse_store_url(as_url(url))
     return replace(settings, access_key_id="", profile="", service_account="").public_url
 
 
 def public_metadata_url(url: str | None) -> str:
-    """The URL of a metadata store as others can use it: without user, password and client key; "" for none."""
+    """Return a metadata URL for others to use, without user, password and client certificate.
+
+    Returns "" for None.
+    """
     if url is None:
         return ""
     parts = urlsplit(url)

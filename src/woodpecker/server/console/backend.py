@@ -1,4 +1,4 @@
-"""What the console looks at: a store, and the streaming service on it, reached only while somebody looks."""
+"""The console's access to a store and to the streaming service that runs on it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
 
 CLUSTER_MS = 1_000.0
-IDLE_MS = 30_000.0  # nobody has asked for so long: the service is let go
+IDLE_MS = 30_000.0  # Disconnect from the service after this long without a request.
 
 Reply = TypeVar("Reply")
 Found = TypeVar("Found")
@@ -27,16 +27,17 @@ Found = TypeVar("Found")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """Where to look.
+    """Tells the console what to show and how to reach it.
 
     Attributes:
-        store: the open store.
-        connect: a client of the service, not open yet. Raises: Unavailable: there is none.
-        has_service: False: pages on a store alone.
-        registry: what this process has counted; None: nothing.
-        gate: who may see what; asked for each time.
-        options: of a command that means the same store: ``--store URL``. ``access``: how its nodes are reached.
-        may_change: whether a person may change something here.
+        store: returns the open store.
+        connect: returns an unopened client of the service, or raises Unavailable if there is none.
+        has_service: False if the console shows a store without a service.
+        registry: this process's metrics, or None.
+        gate: returns the access policy. It is called for every check.
+        options: the command-line options that name the same store, such as ``--store URL``.
+        access: the credentials for reaching the store's nodes.
+        may_change: whether the console may make changes.
     """
 
     store: Callable[[], Awaitable[Client]]
@@ -50,11 +51,14 @@ class View:
 
 
 class Backend:
-    """See the module. One event loop.
+    """Gives the console's handlers the store and a shared client of the service.
+
+    The client connects on demand and disconnects after ``IDLE_MS`` without use. Use this class on
+    one event loop.
 
     Attributes:
-        examining: held while the store is tried.
-        reception: looks at who comes.
+        examining: a lock that is held while the store is being tested.
+        reception: authenticates visitors and checks their permissions.
     """
 
     def __init__(self, view: View, runtime: Runtime) -> None:
@@ -69,12 +73,12 @@ class Backend:
         self._leaving: asyncio.Task[None] | None = None
 
     async def store(self) -> Client:
-        """The open store."""
+        """Return the open store."""
         return await self.view.store()
 
     @asynccontextmanager
     async def service(self) -> AsyncIterator[StreamingClient]:
-        """An open client of the service. Raises: Unavailable: there is none."""
+        """Provide an open client of the service. Raises: Unavailable: there is no service."""
         self._users += 1
         try:
             async with self._opening:
@@ -88,14 +92,14 @@ class Backend:
                 self._leave_later()
 
     async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
-        """Ask the coordinator. Raises: as ``calls.ask_coordinator``."""
+        """Send a request to the coordinator. Raises: as ``calls.ask_coordinator``."""
         async with self.service() as client:
             return await ask_coordinator(client.environment, request, what, changes=changes)
 
     async def shared(
         self, name: str, for_ms: float, work: Callable[[], Coroutine[Any, Any, Found]]
     ) -> Found:
-        """What ``work`` has found at most ``for_ms`` ago: it is done once for all who look."""
+        """Return the result of ``work``, cached for ``for_ms`` and shared by concurrent callers."""
         until_ms, task = self._shared.get(name, (0.0, None))
         now_ms = self.runtime.monotonic_ms()
         if task is None or now_ms >= until_ms or _has_failed(task):
@@ -105,14 +109,14 @@ class Backend:
         return found
 
     async def cluster(self) -> ClusterState:
-        """What the coordinator knows of the service, up to a second ago."""
+        """Return the coordinator's view of the service, which may be up to a second old."""
         request = DescribeCluster()
         return await self.shared(
             "the service", CLUSTER_MS, lambda: self.ask(request, "describe the service")
         )
 
     async def close(self) -> None:
-        """Let everything go."""
+        """Close the client of the service."""
         if self._leaving is not None:
             self._leaving.cancel()
         client, self._client = self._client, None

@@ -1,7 +1,8 @@
-"""Who looks at the console, and what he may see.
+"""Authenticates the console's users and checks their permissions.
 
-Scripts show user and key with each request (``curl -u``). Pages do so once, and get a token that ends after some hours; it
-never leaves their own storage but in a header, which no page of somebody else can send.
+Scripts send user and key with each request (``curl -u``). Pages log in once and get a token that
+expires after 12 hours. The token leaves the page's storage only in a header, which no other site's
+page can send.
 """
 
 from __future__ import annotations
@@ -18,26 +19,29 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 LIFE_MS = 12 * 3_600_000.0
 MOST_LOGINS = 1_000
-WRONG_KEY_MS = 1_000.0  # to wait after a wrong key: guessing takes for ever
+WRONG_KEY_MS = 1_000.0  # The delay after a wrong key, which slows down guessing.
 LOGIN = "login"
-LOG_IN = "log in"  # in the audit trail
+LOG_IN = "log in"  # The action's name in the audit log.
 BEARER, BASIC = "Bearer ", "Basic "
 
 Visitor = Any
-"""What a gate knows somebody by."""
+"""The identity that an ``AccessPolicy`` gives to an authenticated visitor."""
 
 VISITOR: ContextVar[Visitor] = ContextVar("visitor", default=None)
-"""For whom a route works; None: everybody may see everything."""
+"""The visitor whom the current request serves. None means that access is open to everybody."""
 
 
 def visiting_user() -> str:
-    """The name of the user for whom a route works; "": the visitor may see everything."""
+    """Return the current visitor's user name, or "" if the visitor may see everything."""
     visitor = VISITOR.get()
     return visitor.who.user if isinstance(visitor, Principal) else ""
 
 
 class AccessDenied(Exception):
-    """A visitor is told why. ``code`` login: nobody has said who he is, or that counts no longer."""
+    """A refused request, with a message for the visitor.
+
+    The code ``login`` means that credentials are missing or no longer valid.
+    """
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
@@ -46,30 +50,39 @@ class AccessDenied(Exception):
 
 
 class AccessPolicy(Protocol):
-    """Decides. Called in the event loop. ``how``: to say who one is, for who has not."""
+    """Decides who may log in and what they may do. It is called on the event loop.
+
+    ``how`` is the hint shown to a visitor who has not logged in.
+    """
 
     @property
     def how(self) -> str: ...
 
     @property
     def is_open(self) -> bool:
-        """Whether whoever comes may see everything."""
+        """Whether everybody may see everything without logging in."""
 
     def admit(self, user: str, key: str) -> Visitor:
-        """Who that is; ``user`` "": one who knows a secret of the service. Raises: Refused."""
+        """Authenticate a visitor. If ``user`` is "", ``key`` is a secret of the service.
+
+        Raises: Refused.
+        """
 
     def is_current(self, visitor: Visitor) -> bool:
-        """Whether what he was known by still counts."""
+        """Return whether the visitor's credential is still valid."""
 
     def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
-        """Why he may not do that; None: he may."""
+        """Return why the visitor lacks this permission on ``name``, or None if they have it."""
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
-        """For the audit trail: what he did, or was refused."""
+        """Record in the audit log what the visitor did or was refused."""
 
 
 class UsersOnly:
-    """Lets in users with their keys, and who knows a secret of the service; everybody while it has neither."""
+    """The ``AccessPolicy`` that admits users by their key, and anybody with a service secret.
+
+    While the service has neither users nor a secret, it admits everybody.
+    """
 
     how = "This service has users, or a secret."
 
@@ -78,25 +91,21 @@ class UsersOnly:
 
     @property
     def is_open(self) -> bool:
-        """See ``AccessPolicy``."""
         return self._authorizer.is_open
 
     def admit(self, user: str, key: str) -> Visitor:
-        """See ``AccessPolicy``. The key is shown as it is: the console listens on loopback only."""
+        """Check a key sent in clear text, which is safe as the console listens on loopback only."""
         if user:
             return self._authorizer.plain(user, key)
         return self._authorizer.admit(BEARER + token_of(key.encode()), "")
 
     def is_current(self, visitor: Visitor) -> bool:
-        """See ``AccessPolicy``."""
         return self._authorizer.is_current(visitor)
 
     def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
-        """See ``AccessPolicy``."""
         return self._authorizer.refusal(right, name, visitor or Principal(), topic)
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
-        """See ``AccessPolicy``."""
         what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
         self._authorizer.note(what, name, principal=visitor or Principal(), refused=refused)
 
@@ -105,36 +114,40 @@ OWNER = "owner"
 
 
 class OwnerOnly:
-    """Lets in who has the link that a command has printed: other people on this machine have it not."""
+    """The ``AccessPolicy`` that admits only holders of the link printed by ``woodpecker ui``.
+
+    This keeps out other users of the same machine.
+    """
 
     how = "Open the link that `woodpecker ui` has printed."
     is_open = False
 
     def admit(self, user: str, key: str) -> Visitor:
-        """Nobody has a key of his own here."""
+        """Always refuse, because this policy has no users or keys."""
         raise Refused(Refusal(kind=ErrorCode.DENIED, message=self.how))
 
     def is_current(self, visitor: Visitor) -> bool:
-        """Until the command ends."""
+        """The link stays valid until the command exits."""
         return bool(visitor == OWNER)
 
     def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
-        """He may see everything."""
+        """The owner may see everything."""
         return None
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
-        """There is no audit trail of one's own store."""
+        """Do nothing, because access to one's own store is not audited."""
 
 
 class Logins:
-    """Tokens of pages. One event loop."""
+    """Issues and looks up the login tokens of browser pages. Use it on one event loop."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._known: dict[str, tuple[float, Visitor]] = {}  # until when, who; the oldest first
+        # Maps each token to its expiry time and its visitor, the oldest token first.
+        self._known: dict[str, tuple[float, Visitor]] = {}
 
     def begin(self, visitor: Visitor) -> str:
-        """A new token."""
+        """Issue a new token, evicting the oldest if there are too many."""
         if len(self._known) >= MOST_LOGINS:
             del self._known[next(iter(self._known))]
         token = self._runtime.token() + self._runtime.token()
@@ -142,13 +155,13 @@ class Logins:
         return token
 
     def find(self, token: str) -> Visitor | None:
-        """Whose it is; None: nobody's any more."""
+        """Return the token's visitor, or None if the token is unknown or has expired."""
         until_ms, visitor = self._known.get(token, (0.0, None))
         return visitor if self._runtime.monotonic_ms() < until_ms else None
 
 
 class Authenticator:
-    """Who comes in. One event loop."""
+    """Applies the current ``AccessPolicy`` to console requests. Use it on one event loop."""
 
     def __init__(self, find_gate: Callable[[], AccessPolicy], runtime: Runtime) -> None:
         self.logins = Logins(runtime)
@@ -156,7 +169,11 @@ class Authenticator:
         self._runtime = runtime
 
     async def greet(self, shown: str) -> Visitor:
-        """Who shows that header ``authorization``; None: whoever comes may see everything. Raises: TurnedAway."""
+        """Return the visitor that an ``Authorization`` header identifies, or None if access is
+        open.
+
+        Raises: AccessDenied.
+        """
         gate = self._find_gate()
         if gate.is_open:
             return None
@@ -181,7 +198,10 @@ class Authenticator:
             raise AccessDenied(LOGIN, error.refusal.message) from None
 
     def check(self, right: Right | None, name: str, visitor: Visitor, topic: str = "") -> None:
-        """Raises: TurnedAway: he may not do that to the channel ``name``, or is nobody any more."""
+        """Check that the visitor is still logged in and has ``right`` on the channel ``name``.
+
+        Raises: AccessDenied.
+        """
         gate = self._find_gate()
         if gate.is_open:
             return
@@ -193,20 +213,23 @@ class Authenticator:
             raise AccessDenied(str(refusal.kind), refusal.message)
 
     def check_reads_everything(self, log: str) -> None:
-        """Raises: TurnedAway: ``VISITOR`` may not read every channel, as this log of the service requires."""
+        """Check that ``VISITOR`` may read every channel, as reading a log of the service requires.
+
+        Raises: AccessDenied.
+        """
         gate, visitor = self._find_gate(), VISITOR.get()
-        # Only the grant "*" fits the name "*".
+        # Only the grant "*" matches the name "*".
         if not gate.is_open and gate.refusal(Right.READ, "*", visitor) is not None:
             text = f"log {log!r} holds data of all channels: reading it takes a grant to read '*'"
             gate.note("read log", log, visitor, text)
             raise AccessDenied(str(ErrorCode.DENIED), text)
 
     def note(self, what: str, name: str, visitor: Visitor) -> None:
-        """He did that."""
+        """Record the visitor's action in the audit log."""
         self._find_gate().note(what, name, visitor)
 
     def sees(self, name: str) -> bool:
-        """Whether ``VISITOR`` may know of a channel."""
+        """Return whether ``VISITOR`` may know that a channel exists."""
         gate, visitor = self._find_gate(), VISITOR.get()
         if gate.is_open:
             return True

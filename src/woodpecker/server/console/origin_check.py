@@ -1,8 +1,8 @@
-"""Which requests are let in. Pure.
+"""Pure checks that protect the console from cross-site requests and DNS rebinding.
 
-A browser on this machine may be shown a page of anybody, which asks us things in its user's name. So a request must
-come from our own pages, or from no page at all; and the name by which it reached us must be one that no stranger can
-point here: an address, or ``localhost``.
+A browser on this machine may load anybody's page, and that page can send requests in the user's
+name. So a request must come from our own pages or from no page at all. Its ``Host`` must also be
+one that no stranger can point at this machine: an IP address or ``localhost``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _OWN_SITES = ("same-origin", "none")
 
 
 def why_not(method: str, headers: Mapping[str, str]) -> str:
-    """Why a request is refused; "": it is let in."""
+    """Return why a request is refused, or "" if it is allowed."""
     host = headers.get("host", "")
     if not _is_ours(host):
         return (
@@ -33,7 +33,7 @@ def why_not(method: str, headers: Mapping[str, str]) -> str:
 
 
 def _is_ours(host: str) -> bool:
-    """Whether nobody but this machine's owner decides where the name leads."""
+    """Return whether only this machine's owner controls what the host name resolves to."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
     except ValueError:
@@ -42,7 +42,7 @@ def _is_ours(host: str) -> bool:
 
 
 def is_address(name: str) -> bool:
-    """Whether it is an IP address."""
+    """Return whether ``name`` is an IP address."""
     try:
         ip_address(name)
     except ValueError:
@@ -51,5 +51,5 @@ def is_address(name: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine reaches what listens there."""
+    """Return whether a listener on ``host`` is reachable from this machine only."""
     return host == "localhost" or (is_address(host) and ip_address(host).is_loopback)

@@ -1,4 +1,4 @@
-"""Joining a cluster: who lives on this store, and which name is free. The rules are in ``core/joining.py``."""
+"""Joins a cluster by finding live processes and a free name. ``core/joining.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -39,22 +39,24 @@ from woodpecker.streaming.store_proof import ProvenDialer
 
 ANSWER_S = 2.0
 LOOK_MS = 500.0
-JOURNAL_END_MS = 30_000.0  # a killed member's journal syncs, says goodbye and ends
-CLAIM_MS = 5_000.0  # from the claim of a name until its process serves
+# The time that a killed member's journal gets to sync, deregister and exit.
+JOURNAL_END_MS = 30_000.0
+CLAIM_MS = 5_000.0  # The time that a process gets from claiming a name to serving.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seat:
-    """A name that was taken. ``claim``: the incarnation on record until its node registers."""
+    """A claimed name. ``claim`` is the incarnation on record until the node registers."""
 
     name: str
     claim: str
 
 
 def host_id() -> str:
-    """This machine since it was started, and its network: who has the same one shares loopback addresses.
+    """Return an id of this machine's current boot and network namespace.
 
-    Members that share the part before the slash share a machine.
+    Processes with the same id share their loopback addresses. Members whose ids match before the
+    slash run on the same machine.
     """
     with suppress(OSError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
@@ -63,18 +65,21 @@ def host_id() -> str:
 
 
 def manner_of(record: NodeRecord) -> Manner:
-    """How the process of a record takes part."""
+    """Return how the process behind a record takes part: as a member, alone or as one role."""
     if record.host:
         return Manner.MEMBER
     return Manner.ALONE if record.node == ALONE else Manner.ROLE
 
 
 class Joining:
-    """See the module. One event loop.
+    """Checks that a process may join the cluster, and claims a name for it.
+
+    It probes the recorded processes, so that no live process loses its name (C40). Use it on one
+    event loop.
 
     Args:
-        dialer: reaches other processes; stays the caller's.
-        host: as ``host_id``.
+        dialer: reaches other processes. The caller closes it.
+        host: the result of ``host_id``.
     """
 
     def __init__(self, store: Client, dialer: Dialer, *, host: str) -> None:
@@ -91,7 +96,12 @@ class Joining:
         self._session_ms = float(max(ttl_ms, DEFAULTS.session_ttl_ms))
 
     async def check(self, me: Manner) -> None:
-        """Raises: Conflict: a process lives beside which this one may not start. Unavailable: ask again."""
+        """Check that no running process is incompatible with this one.
+
+        Raises:
+            Conflict: such a process is running.
+            Unavailable: try again.
+        """
         found = [stored.record for stored in (await self._records.all(NODES)).values()]
         others = [record for record in found if obstacle(me, manner_of(record))]
         for record, lives in zip(others, await self._who_lives(others), strict=True):
@@ -100,9 +110,11 @@ class Joining:
                 raise Conflict(f"{record.node} runs at {record.address}: {why}")
 
     async def take(self, name: str, address: str) -> Seat:
-        """Take a name for this process; "": the lowest free one.
+        """Claim a name for this process. "" claims the lowest free one.
 
-        Raises: Conflict: a process lives that goes by it. Unavailable, OutcomeUnknown: ask again.
+        Raises:
+            Conflict: a running process has that name.
+            Unavailable, OutcomeUnknown: try again.
         """
         while True:
             wanted = name or await self._free_name()
@@ -122,12 +134,16 @@ class Joining:
                 frozen=seen.record is not None and seen.record.frozen,
                 host=self._host,
             )
-            with suppress(Conflict):  # somebody has written since: judge anew
+            # On a conflict, somebody has changed the record since we read it, so start over.
+            with suppress(Conflict):
                 await self._records.put(NODES.key(wanted), record, expect=seen.version)
                 return Seat(name=wanted, claim=record.incarnation)
 
     async def _free_name(self) -> str:
-        """One look at everybody: who is not surely gone keeps his name, and so does each journal."""
+        """Return the lowest free name, after probing every recorded process once.
+
+        A process keeps its name unless it is certainly gone, and every journal keeps its name.
+        """
         found = [stored.record for stored in (await self._records.all(NODES)).values()]
         may_live = await asyncio.gather(*(self._may_live(record) for record in found))
         taken = {record.node for record, lives in zip(found, may_live, strict=True) if lives}
@@ -139,14 +155,14 @@ class Joining:
             return True
         if not record.is_up or record.beat:
             return False
-        # Claimed, not served yet: members are often started at the same time.
+        # The name is claimed but not served yet. Members are often started at the same time.
         return await is_written(self._store, NODES.key(record.node).path, self._runtime, CLAIM_MS)
 
     async def _who_lives(self, records: list[NodeRecord]) -> list[bool]:
         return list(await asyncio.gather(*(self._lives(record) for record in records)))
 
     async def _lives(self, record: NodeRecord) -> bool:
-        """Ask until it is sure, for a session at most."""
+        """Poll for at most one session timeout to learn whether the process is alive."""
         sighting: Sighting | None = None
         while True:
             answer = await self._ask(record)
@@ -172,7 +188,7 @@ class Joining:
         )
 
     async def _ask(self, record: NodeRecord) -> Answer:
-        """Whether the process on record is at its address, and has our store."""
+        """Probe whether the recorded process is at its address and has our store."""
         if not record.is_up:
             return Answer.SILENT
         if (answer := await _knock(record.address)) is not None:
@@ -195,9 +211,11 @@ class Joining:
             stream.cut()
 
     async def _check_journal(self, name: str, member: NodeRecord | None) -> None:
-        """A journal may live under the name although no member does. Raises: Conflict.
+        """Check that no journal is running under the name, as one may outlive its member.
 
-        That of a killed member is given time to end: it is a process of its own.
+        A killed member's journal is a separate process, so it is given time to exit.
+
+        Raises: Conflict.
         """
         until_ms = self._runtime.monotonic_ms() + JOURNAL_END_MS
         while (found := await self._journal_address(name, member)) is not None:
@@ -206,7 +224,7 @@ class Joining:
             await self._runtime.sleep_ms(LOOK_MS)
 
     async def _journal_address(self, name: str, member: NodeRecord | None) -> str | None:
-        """Where a journal of that name lives; None: nowhere."""
+        """Return the address of a running journal with that name, or None."""
         seen = await self._journals.load(name)
         if seen is None or not seen.record.is_up:
             return None
@@ -214,7 +232,8 @@ class Joining:
         is_near = not _is_loopback(address) or (member is not None and member.host == self._host)
         if await _knock(address) is Answer.REFUSED and is_near:
             return None
-        with suppress(Unavailable, InvalidRequest):  # InvalidRequest: it has another store
+        # InvalidRequest means that the node has another store.
+        with suppress(Unavailable, InvalidRequest):
             link = await self._transport.connect(address, timeout_ms=int(ANSWER_S * 1000))
             await link.close()
             if link.welcome.node == name:
@@ -233,7 +252,10 @@ def _in_use(name: str, address: str) -> Conflict:
 
 
 def refusing(mine: str) -> Refuses:
-    """``Refuses`` of a member: a loopback address of others says something only to whoever has one himself."""
+    """Return a member's ``Refuses`` check, which tests whether an address refuses connections.
+
+    Another member's loopback address is tested only if this member also has a loopback address.
+    """
     is_near = _is_loopback(mine)
 
     async def refuses(address: str) -> bool:
@@ -245,7 +267,7 @@ def refusing(mine: str) -> Refuses:
 
 
 async def _knock(address: str) -> Answer | None:
-    """None: somebody listens there."""
+    """Try a TCP connection. Return None if something listens there, or else how it failed."""
     try:
         host, port = parse_address(address, "address")
         async with asyncio.timeout(ANSWER_S):
@@ -264,5 +286,5 @@ def _is_loopback(address: str) -> bool:
         return True
     try:
         return ipaddress.ip_address(host).is_loopback
-    except ValueError:  # a name, the same for all
+    except ValueError:  # A host name is assumed to mean the same machine for everybody.
         return False

@@ -1,11 +1,8 @@
-"""The journal of a member: a LogStore node in a process of its own, which the member starts and ends.
+"""Runs a member's journal, a LogStore node, in a child process (``cli/journal.py``).
 
-It syncs small writes in its event loop, and channels have held theirs up for seconds: so the two share none. The
-child obeys its pipe, not signals, and ends when that closes: Ctrl-C and systemd signal both at once, but channels need
-the journal for their last records. Its program is ``cli/journal.py``.
-
-One that ends by itself is started again, ever later. After a failed sync it is not: nobody knows what its disk holds.
-The member then serves on without a journal, and says so.
+The journal syncs small writes in its event loop, and channels have blocked their loop for seconds,
+so the two do not share one. The child ignores signals and exits when its pipe closes. Ctrl-C and
+systemd signal both processes at once, but the channels need the journal for their final records.
 """
 
 from __future__ import annotations
@@ -30,19 +27,20 @@ from woodpecker.runtime.tasks import cancel_and_wait
 PROGRAM = "woodpecker.cli.journal"
 END_S = 12.0
 PAGE_S = 2.0
-SUPERVISED = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")  # systemd hears of the member alone
+# These variables are hidden from the child, so that only the member reports to systemd.
+SUPERVISED = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 START_MS = 30_000.0
 RETRY_FIRST_MS, RETRY_LIMIT_MS = 500.0, 60_000.0
-STEADY_MS = 60_000.0  # one that ran for so long begins to count anew
+STEADY_MS = 60_000.0  # The backoff is reset after the child has run this long.
 
 _log = logging.getLogger("woodpecker.logstore")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Word:
-    """What a child says on its standard output: one line when it serves, one if it fails.
+    """A line on the child's standard output. It prints one when it serves and one if it fails.
 
-    ``is_final``: starting it again would not help.
+    ``is_final`` means that a restart would not help.
     """
 
     address: str = ""
@@ -52,10 +50,14 @@ class Word:
 
 
 class JournalChild:
-    """See the module. ``start``, then ``close``. One event loop.
+    """Starts, supervises and stops the journal's process. Call ``start``, then ``close``.
+
+    A child that exits by itself is restarted with growing delays. After a failed sync it is not,
+    because nobody knows what its disk holds. The member then keeps serving without a journal and
+    reports that. Use this class on one event loop.
 
     Args:
-        values: settings of its node by name, as for ``server.logstore.make_settings``.
+        values: the node's settings by name, as for ``server.roles.logstore.make_settings``.
     """
 
     def __init__(self, values: Mapping[str, Any], runtime: Runtime) -> None:
@@ -68,22 +70,23 @@ class JournalChild:
 
     @property
     def waits_for(self) -> str:
-        """Why the journal serves nobody; "": it does."""
+        """The reason why the journal is not serving, or "" if it is."""
         return self._why_not
 
     async def start(self) -> None:
-        """Raises: Unavailable: it cannot start, as its own words say."""
+        """Start the child. Raises: Unavailable with the child's error, if it cannot start."""
         until_ms = self._runtime.monotonic_ms() + START_MS
         word = await self._launch()
         while word.error and not word.is_final and self._runtime.monotonic_ms() < until_ms:
-            await self._runtime.sleep_ms(RETRY_FIRST_MS)  # that of a killed member may still sync
+            # The journal of a killed member may still be syncing in this directory.
+            await self._runtime.sleep_ms(RETRY_FIRST_MS)
             word = await self._launch()
         if word.error:
             raise Unavailable(f"the journal in {self._values['dir']} does not start: {word.error}")
         self._watching = self._runtime.spawn(self._watch(), "watch the journal")
 
     async def close(self) -> None:
-        """Let it sync what it has, and end."""
+        """Let the child sync its data and exit. Kill it if that takes longer than ``END_S``."""
         await cancel_and_wait(self._watching)
         self._why_not = "its journal has ended"
         process = self._process
@@ -101,7 +104,10 @@ class JournalChild:
                 process.kill()
 
     def page(self, path: str) -> bytes | None:
-        """One of its HTTP pages; None: it does not answer. Blocks: for other threads than the loop's."""
+        """Fetch one of the child's HTTP pages, or return None if it does not respond.
+
+        This blocks, so do not call it on the event loop.
+        """
         if not self._word.http:
             return None
         try:
@@ -127,7 +133,7 @@ class JournalChild:
         return word
 
     async def _watch(self) -> None:
-        """Start it again whenever it ends, unless that is no use."""
+        """Restart the child whenever it exits, unless its error is final."""
         failures, began_ms = 0, self._runtime.monotonic_ms()
         while True:
             word = await self._last_word()

@@ -1,4 +1,4 @@
-"""The role of a member that serves Kafka's clients, over the channels that its streaming node leads."""
+"""The role that serves Kafka clients from the channels that the member's streaming node leads."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ _log = logging.getLogger("woodpecker.kafka")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KafkaSettings:
-    """What the role is told. ``listeners`` None: ``usual``, if it is free and nobody has to show a secret."""
+    """The settings of the Kafka role.
+
+    If ``listeners`` is None, the role listens at ``usual``, provided that this address is free.
+    """
 
     listeners: tuple[Listener, ...] | None
     access: Access
@@ -56,9 +59,12 @@ class KafkaSettings:
 def make_kafka_settings(
     values: Mapping[str, Any], access: Access, *, is_alone: bool
 ) -> KafkaSettings | None:
-    """From settings by name, without their table; None: Kafka's clients are not served. Raises: InvalidRequest.
+    """Build the role's settings from values by name, or return None if Kafka is not served.
 
-    ``is_alone``: the process is the whole service, and serves them unless told otherwise.
+    The names have no table prefix. ``is_alone`` means that the process is the whole service, which
+    serves Kafka by default.
+
+    Raises: InvalidRequest.
     """
     text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
     asks_certificates = "kafka_client_certificates" in values and is_on(
@@ -79,16 +85,18 @@ def make_kafka_settings(
 
 
 def near(listen: str) -> Listener:
-    """The usual port on the loopback address where the service listens, else on 127.0.0.1."""
+    """Return the default listener, on the service's loopback address or else on 127.0.0.1."""
     host, _ = parse_address(listen, "--host")
     return replace(DEFAULT, host=host) if is_loopback(host) else DEFAULT
 
 
 class KafkaRole:
-    """See the module; a ``Role``, behind that of the streaming node.
+    """The ``Role`` that runs the Kafka server and its group coordinator.
+
+    It must start after the streaming role.
 
     Attributes:
-        listeners: where it listens, with their real ports; none: it does not.
+        listeners: the listeners with their actual ports. Empty if it is not listening.
     """
 
     def __init__(self, settings: KafkaSettings, streaming: StreamingRole) -> None:
@@ -98,7 +106,12 @@ class KafkaRole:
         self.listeners: Sequence[Listener] = ()
 
     async def start(self, process: Process[Any]) -> None:
-        """Listen and serve. Raises: Unavailable: an address is in use. InvalidRequest: the extra is missing."""
+        """Listen and serve Kafka clients.
+
+        Raises:
+            Unavailable: a configured address is in use.
+            InvalidRequest: listeners are configured, but the extra for Kafka is not installed.
+        """
         settings, parts, runtime = self._settings, process.parts, process.runtime
         if not self._may_serve():
             await self._streaming.withdraw_from_kafka(process)
@@ -153,7 +166,10 @@ class KafkaRole:
             _log.warning(NO_CERTIFICATES, self.address)
 
     def _may_serve(self) -> bool:
-        """By default only where it harms nobody. Raises: InvalidRequest."""
+        """Return whether the extra for Kafka is installed.
+
+        Raises: InvalidRequest: it is missing although listeners are configured.
+        """
         is_asked = self._settings.listeners is not None
         if is_asked and not is_installed():
             raise InvalidRequest(HOW_TO_GET)
@@ -164,7 +180,7 @@ class KafkaRole:
         return False
 
     def _addresses(self) -> list[tuple[str, str, int]]:
-        """What clients are told: by the name of a listener, host and port."""
+        """Return the advertised address of each listener as (listener name, host, port)."""
         known_by, _ = parse_address(self._streaming.ready.address, "--advertise")
         told = []
         for one in self.listeners:
@@ -172,32 +188,32 @@ class KafkaRole:
             told.append((one.name, *(one.told or (host, one.port))))
         return told
 
-    # --- what it tells ---
+    # --- status and metrics ---
 
     @property
     def address(self) -> str:
-        """What clients are given as ``bootstrap.servers``; "": they are not served."""
+        """The ``bootstrap.servers`` value for clients, or "" if Kafka is not served."""
         told = [(f"[{host}]" if ":" in host else host, port) for _, host, port in self._addresses()]
         return ",".join(f"{host}:{port}" for host, port in told)
 
     @property
     def waits_for(self) -> str:
-        """Nothing: it is ready when the node is."""
+        """Always "", because this role is ready when the node is."""
         return ""
 
     def status(self) -> dict[str, Any]:
-        """Where it listens, and how many clients there are."""
+        """Return the advertised address and the number of connections."""
         if self._server is None:
             return {}
         return {"kafka": {"address": self.address, "connections": self._server.connections}}
 
     def collector(self, status: dict[str, Any]) -> Collector:
-        """Connections."""
+        """Return a collector for the number of connections."""
         return _Collector(status.get("kafka", {}).get("connections"))
 
 
 def _without_certificates(access: Access) -> ssl.SSLContext | None:
-    """As for the other ports, but clients are not asked for a certificate: they log in."""
+    """Build the usual TLS context, but without client certificates, because clients log in."""
     context = server_context(access)
     if context is not None:
         context.verify_mode = ssl.CERT_NONE

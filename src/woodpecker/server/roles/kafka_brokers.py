@@ -1,8 +1,4 @@
-"""Which members speak Kafka, and where their clients reach them: one record in the store, and who is there now.
-
-Each member gets its number once. Who asks is answered from memory, and what is older than a few seconds is looked
-at again in the background: clients ask again when an address does not answer.
-"""
+"""Tracks which members serve Kafka and their advertised addresses, in one record in the store."""
 
 from __future__ import annotations
 
@@ -28,7 +24,14 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 class BrokerList:
-    """See the module; ``kafka.tools.Brokers``. ``register``, then ``start``, and ``close``. One event loop."""
+    """Lists the live brokers for Kafka clients. It implements the ``Brokers`` port.
+
+    Each member gets its broker id once. Requests are answered from memory, and a list older than
+    ``FRESH_MS`` is refreshed in the background. That is enough, because clients ask again when an
+    address does not respond.
+
+    Call ``register``, then ``start``, and finally ``close``, all on one event loop.
+    """
 
     def __init__(
         self,
@@ -44,20 +47,20 @@ class BrokerList:
         self._probe = ReachabilityProbe(records, env.dialer, here="")
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
-        self._has_other_store: dict[str, bool] = {}  # by the incarnation of a member
+        self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
         self._looked_ms = float("-inf")
         self._wanted = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
     def cluster_id(self) -> str:
-        """The same for all members, for ever."""
+        """The cluster id, which is the same for all members and never changes."""
         return self._known.cluster
 
     async def register(self, addresses: Sequence[tuple[str, str, int]]) -> None:
-        """Tell all members by which (listener, host, port) this one is reached.
+        """Publish this member's addresses, each as (listener, host, port).
 
-        Raises: Unavailable, OutcomeUnknown: the store is away.
+        Raises: Unavailable, OutcomeUnknown: the store is unreachable.
         """
         token = self._env.runtime.token()
 
@@ -68,16 +71,16 @@ class BrokerList:
         self._known = (await self._records.change(KAFKA_BROKERS, decide)).record
 
     def start(self) -> None:
-        """Follow who is there."""
+        """Start tracking which members are alive."""
         self._task = self._env.runtime.spawn(self._follow(), "kafka brokers")
         self._env.routing.watch(self._wanted.set)
 
     async def close(self) -> None:
-        """Follow nobody any more."""
+        """Stop the background refresh."""
         await cancel_and_wait(self._task)
 
     def all(self, listener: str) -> Sequence[BrokerAddress]:
-        """Those that are there, with their addresses under that name."""
+        """Return the live brokers with their addresses for the named listener."""
         if self._env.runtime.monotonic_ms() > self._looked_ms + FRESH_MS:
             self._wanted.set()
         return [
@@ -89,7 +92,7 @@ class BrokerList:
         ]
 
     async def answers(self, node: str) -> bool:
-        """Whether a member that leads something can be reached at this moment."""
+        """Return whether a member that leads a pchannel is reachable right now."""
         if node == self._node:
             return True
         entries = self._env.routing.map.entries.values()
@@ -124,7 +127,10 @@ class BrokerList:
 
 
 async def withdraw(records: StreamRecords, node: str) -> None:
-    """Take back the addresses that an earlier process of this name left. Raises: Unavailable, OutcomeUnknown."""
+    """Remove the addresses that an earlier process with this name left in the record.
+
+    Raises: Unavailable, OutcomeUnknown.
+    """
     seen = await records.load(KAFKA_BROKERS)
     known = seen.record
     if known is not None and any(one.node == node and one.addresses for one in known.brokers):
@@ -136,7 +142,7 @@ async def withdraw(records: StreamRecords, node: str) -> None:
 def with_broker(
     known: KafkaBrokers, node: str, addresses: tuple[tuple[str, str, int], ...]
 ) -> KafkaBrokers:
-    """With the addresses of ``node``, under the number that it had, or the next one."""
+    """Return ``known`` with the addresses of ``node``, under its old broker id or the next one."""
     numbers = {broker.node: broker.number for broker in known.brokers}
     number = numbers.get(node, max(numbers.values(), default=0) + 1)
     others = [broker for broker in known.brokers if broker.node != node]

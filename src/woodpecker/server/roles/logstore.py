@@ -1,10 +1,4 @@
-"""The role of a LogStore node: a journal on a local disk, for open segments of all logs of the store.
-
-Start: the directory, held by this process alone -> the store -> the journal, read under the boot number that
-others have seen -> the record in the metadata store, which ends an older process of this node -> TCP -> the keeper.
-End: the record says that the node leaves -> no more connections -> the keeper stops -> what is queued is synced,
-the journal closed.
-"""
+"""The role of a LogStore node, which journals the open segments of all logs on a local disk."""
 
 from __future__ import annotations
 
@@ -48,7 +42,7 @@ from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.store import StreamRecords
 
-MAX_FENCES = 100  # told of one by one
+MAX_FENCES = 100  # The most fences that ``/status`` lists.
 
 _NEEDED = {
     "node": "the name of this node, for ever",
@@ -61,9 +55,11 @@ _log = logging.getLogger("woodpecker.logstore")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceSettings:
-    """What ``logstore serve`` is told, checked. ``node``: without what only the store knows.
+    """The validated settings of ``logstore serve``.
 
-    ``pages``: where others find its HTTP pages; "": where it serves them.
+    Attributes:
+        node: the node's settings, without those that come from the store.
+        pages: the advertised address of its HTTP pages. "" means the address that it listens on.
     """
 
     node: NodeSettings
@@ -80,7 +76,7 @@ class ServiceSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ready:
-    """The ready line."""
+    """The contents of the ready line."""
 
     node: str
     incarnation: str
@@ -92,7 +88,10 @@ class Ready:
 
 
 def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> ServiceSettings:
-    """From settings by name, without their table. Raises: InvalidRequest: missing, wrong, contradictory."""
+    """Build the settings from values by name, where the names have no table prefix.
+
+    Raises: InvalidRequest: a setting is missing or wrong, or contradicts another.
+    """
     for name, what in _NEEDED.items():
         if not values[name]:
             raise InvalidRequest(f"--{name} is missing: {what}")
@@ -145,13 +144,24 @@ def _node_settings(values: Mapping[str, Any]) -> NodeSettings:
 
 
 async def knows_slow_beats(store: MetadataStore, runtime: Runtime) -> bool:
-    """Whether nobody is left on this store who takes a node for dead that beats every ten seconds."""
+    """Return whether everybody on this store accepts a heartbeat interval of ten seconds.
+
+    Older versions would consider such a node dead.
+    """
     found = (await StreamRecords(store, runtime).load(FEATURES)).record
     return found is not None and found.level >= ANNOUNCED
 
 
 class LogStoreRole:
-    """See the module; a ``Role``."""
+    """The ``Role`` that runs a LogStore node.
+
+    Startup locks the directory, opens the store and reads the journal under the boot number that
+    others have seen. It then writes the node's record to the metadata store, which stops any older
+    process of this node. Only then does it accept TCP connections and start the ``NodeKeeper``.
+
+    Shutdown records that the node is leaving, closes the connections and stops the ``NodeKeeper``.
+    It then syncs what is queued and closes the journal.
+    """
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._settings = settings
@@ -162,11 +172,13 @@ class LogStoreRole:
         self._server: TcpServer | None = None
 
     async def start(self, process: Process[Any]) -> None:
-        """Everything up to the point where the node can be used.
+        """Start the node, and return once it can be used.
 
-        Raises: InvalidRequest: a setting, or a store that cannot be; the disk is another node's.
-        Unavailable: the directory or an address is in use. Conflict: another process
-        lives as this node. Corrupt: the disk cannot be understood.
+        Raises:
+            InvalidRequest: a setting or the store is invalid, or the disk belongs to another node.
+            Unavailable: the directory or an address is in use.
+            Conflict: another process is running as this node.
+            Corrupt: the contents of the disk cannot be understood.
         """
         settings, parts = self._settings, process.parts
         disk = DirectoryDisk(settings.directory)
@@ -195,7 +207,8 @@ class LogStoreRole:
                 version=woodpecker.__version__,
             )
         )
-        server.listen()  # not before: another process may have taken the record of this node
+        # Listen only after registering, because another process may have taken this node's record.
+        server.listen()
         self._session = session
         session.start()
         keeper.start()
@@ -275,7 +288,7 @@ class LogStoreRole:
         return node
 
     async def _bind(self, node: Node, process: Process[Any]) -> TcpServer:
-        """Blocks that fit into no journal file are refused before they are received."""
+        """Bind the server, which refuses blocks too large for a journal file before it reads them."""
         host, port = self._settings.listen
         most = min(WireSettings().max_payload_bytes, self._settings.node.max_block_bytes)
         wire = WireSettings(max_payload_bytes=most)
@@ -285,21 +298,21 @@ class LogStoreRole:
             )
         return await bind(node, host, port, process.runtime, self._settings.access, wire)
 
-    # --- what it tells ---
+    # --- status and metrics ---
 
     @property
     def ready(self) -> Ready:
-        """The facts of the ready line."""
+        """The contents of the ready line."""
         assert self._ready is not None, "start it first"
         return self._ready
 
     @property
     def waits_for(self) -> str:
-        """It is ready as soon as it serves."""
+        """Always "", because the node is ready as soon as it serves."""
         return ""
 
     def status(self) -> dict[str, Any]:
-        """The node's own, and what only its process knows."""
+        """Return the node's status, together with that of its session and its server."""
         session, server = self._session, self._server
         return {
             "node": self._settings.node.node,
@@ -314,12 +327,12 @@ class LogStoreRole:
         }
 
     def collector(self, status: dict[str, Any]) -> Collector:
-        """All of its metrics are in the status."""
+        """Return a collector that derives all metrics from the status."""
         return StatusCollector(status)
 
 
 class Service(Process[Ready]):
-    """``woodpecker logstore serve``: a node alone in its process."""
+    """The process of ``woodpecker logstore serve``, which runs only a LogStore node."""
 
     def __init__(self, settings: ServiceSettings) -> None:
         role = LogStoreRole(settings)
@@ -335,7 +348,7 @@ class Service(Process[Ready]):
 
 
 def _with_lag(node: Node) -> dict[str, Any]:
-    """The node's status; for each log how far its newest copy is behind, and which copies are fenced, why."""
+    """Return the node's status, with the lag of each log's newest copy and the fenced copies."""
     status = node.status()
     for log in status["largest_logs"]:
         log["lag_blocks"] = max(0, log["newest"]["lac"] - log["newest"]["synced"])

@@ -1,8 +1,11 @@
-"""A member of a cluster: the same program on each machine (``woodpecker up --advertise``).
+"""A cluster member, the program that runs on every machine (``woodpecker up --advertise``).
 
-It serves channels, stands for coordinator and, with a directory, keeps a journal in a child process.
-Start: its name, then channels, then the journal. End: channels are handed over, goodbye, then the journal, which they
-need for their last records.
+A member serves channels and is a candidate for coordinator. If it has a directory, it also runs a
+journal in a child process.
+
+At startup it claims a name, then serves channels, then starts the journal. At shutdown it hands
+over its channels and deregisters. The journal stops last, because the channels need it for their
+final records.
 """
 
 from __future__ import annotations
@@ -49,14 +52,14 @@ LOST = "another process has taken its name; was its --dir copied, or a machine r
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberSettings:
-    """What a member is told, checked.
+    """The validated settings of a member.
 
     Attributes:
-        serving: of its channels and its coordinator, without its name.
-        name: "": what ``directory`` remembers, or the lowest free one.
-        directory: of its journal; None: it keeps none.
-        journal: settings of the journal's node, by name, without those that are found out.
-        journal_port: where others reach it, at the same host as the member.
+        serving: the settings of its channels and its coordinator, without its name.
+        name: its name. "" means the name stored in ``directory``, or else the lowest free one.
+        directory: where its journal is, or None if it has no journal.
+        journal: the journal node's settings by name, except those determined at startup.
+        journal_port: the journal's port, on the same host as the member.
     """
 
     serving: ProcessSettings
@@ -67,7 +70,10 @@ class MemberSettings:
 
 
 def advertised_host(given: str, store: str) -> str:
-    """``auto`` as the address from which this machine reaches its store. Raises: InvalidRequest."""
+    """Return the host to advertise. ``auto`` means the local address that reaches the store.
+
+    Raises: InvalidRequest.
+    """
     if given != AUTO:
         parse_address(f"{given}:1", "--advertise")
         return given
@@ -79,7 +85,8 @@ def advertised_host(given: str, store: str) -> str:
         )
     place = urlsplit(settings.endpoint)
     port = place.port or (80 if place.scheme == "http" else 443)
-    # Nothing is sent: the system only picks a way. Without an endpoint it is the one to the internet.
+    # Connecting a UDP socket sends nothing and only picks a route. Without an endpoint, it picks
+    # the route to the internet.
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((place.hostname or "192.0.2.1", port))
@@ -92,7 +99,7 @@ def advertised_host(given: str, store: str) -> str:
 
 
 def listening_host(advertised: str) -> str:
-    """The advertised address if this machine has it, else all of them."""
+    """Return the advertised address if this machine can bind it, else the wildcard address."""
     is_v6 = ":" in advertised
     family = socket.AF_INET6 if is_v6 else socket.AF_INET
     try:
@@ -103,7 +110,10 @@ def listening_host(advertised: str) -> str:
 
 
 def remembered_name(directory: Path) -> str:
-    """The name of the node whose journal lies there; "": none. Raises: InvalidRequest, Corrupt."""
+    """Return the name of the node whose journal is in ``directory``, or "" if there is none.
+
+    Raises: InvalidRequest, Corrupt.
+    """
     path = directory / IDENTITY
     try:
         data = path.read_bytes()
@@ -115,7 +125,7 @@ def remembered_name(directory: Path) -> str:
 
 
 class JoiningRole:
-    """Finds the process its name, before it serves. A ``Role``; then come the streaming one and the journal's."""
+    """The ``Role`` that claims the member's name, before the streaming and journal roles start."""
 
     def __init__(self, settings: MemberSettings, streaming: StreamingRole) -> None:
         self._settings = settings
@@ -123,7 +133,12 @@ class JoiningRole:
         self.journal: JournalChild | None = None
 
     async def start(self, process: process.Process[Any]) -> None:
-        """Join. Raises: Conflict: who lives here forbids it. InvalidRequest: the directory is another member's."""
+        """Join the cluster under a name.
+
+        Raises:
+            Conflict: a running process prevents it.
+            InvalidRequest: the directory belongs to another member.
+        """
         settings, serving = self._settings, self._settings.serving
         remembered = "" if settings.directory is None else remembered_name(settings.directory)
         if settings.name and remembered and settings.name != remembered:
@@ -163,28 +178,29 @@ class JoiningRole:
     waits_for = ""
 
     def status(self) -> dict[str, Any]:
-        """Nothing of its own."""
         return {}
 
     def collector(self, status: dict[str, Any]) -> Collector:
-        """Nothing of its own."""
         return CollectorRegistry()
 
 
 class JournalRole:
-    """The journal, if there is one; a ``Role``. Its pages are those of its process."""
+    """The ``Role`` that starts the journal, if there is one.
+
+    It has no status or metrics of its own, because ``Process`` fetches those from the child.
+    """
 
     def __init__(self, joining: JoiningRole) -> None:
         self._joining = joining
 
     async def start(self, process: process.Process[Any]) -> None:
-        """Raises: Unavailable: it cannot start."""
+        """Start the journal's process. Raises: Unavailable: it cannot start."""
         if self._joining.journal is not None:
             await self._joining.journal.start()
 
     @property
     def waits_for(self) -> str:
-        """Why the journal serves nobody."""
+        """The reason why the journal is not serving, or ""."""
         journal = self._joining.journal
         return "" if journal is None else journal.waits_for
 
@@ -193,7 +209,10 @@ class JournalRole:
 
 
 class Process(process.Process[Ready]):
-    """``woodpecker up --advertise``. Its pages tell of the journal too, whose process has none for others."""
+    """The process of ``woodpecker up --advertise``.
+
+    Its status and metrics include the journal's, whose own HTTP port listens on loopback only.
+    """
 
     def __init__(self, settings: MemberSettings) -> None:
         serving = settings.serving

@@ -1,4 +1,4 @@
-"""The role of a member of the streaming service: a coordinator, a node that serves channels, or both."""
+"""The streaming service's role in a process: a coordinator, a node serving channels, or both."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ OPEN = (
 
 _log = logging.getLogger("woodpecker.streaming")
 
-CONSOLE_TIMEOUT_S = 10.0  # a person waits
-# Those of a member that can be set.
+CONSOLE_TIMEOUT_S = 10.0  # Short, because a person is waiting.
+# The fields of ``StreamSettings`` that a user can set.
 STREAM = (
     "pchannels",
     "session_ttl_ms",
@@ -66,11 +66,13 @@ STREAM = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessSettings:
-    """What a process of the service is told, checked.
+    """The validated settings of a process of the streaming service.
 
-    ``stream`` None: it is alone, so what is not in ``chosen`` suits its store. ``when_lost`` is told when
-    another process has taken the node's name: what happened, what to do. ``kafka`` None: Kafka's clients are not
-    served.
+    Attributes:
+        stream: None if the process is the whole service. Settings that are not in ``chosen`` are
+            then picked to suit its store.
+        when_lost: the explanation and advice shown when another process takes the node's name.
+        kafka: None if Kafka clients are not served.
     """
 
     roles: Roles
@@ -91,7 +93,7 @@ class ProcessSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ready:
-    """The ready line. ``node`` "": it is a coordinator alone."""
+    """The contents of the ready line. ``node`` is "" if the process is only a coordinator."""
 
     role: str
     node: str
@@ -99,7 +101,7 @@ class Ready:
     http: str
     store: str
     pid: int
-    kafka: str = ""  # where Kafka's clients are served; "": they are not
+    kafka: str = ""  # The address for Kafka clients, or "" if they are not served.
 
 
 def make_settings(
@@ -110,10 +112,11 @@ def make_settings(
     node: bool,
     chosen: Mapping[str, int] | None = None,
 ) -> ProcessSettings:
-    """From settings by name, without their table.
+    """Build the settings from values by name, where the names have no table prefix.
 
-    ``chosen``: of a service of one process, those of ``STREAM`` that are not by default.
-    Raises: InvalidRequest: missing, wrong, contradictory.
+    ``chosen`` is for a single-process service. It holds the ``STREAM`` settings that the user set.
+
+    Raises: InvalidRequest: a setting is missing or wrong, or contradicts another.
     """
     if node and not values["node"]:
         raise InvalidRequest("--node is missing: give this node a name, and never change it")
@@ -165,9 +168,9 @@ def _checked(stream: StreamSettings) -> StreamSettings:
 
 
 def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSettings:
-    """What a service of one process has: ``suited`` to its store, but for what was chosen.
+    """Return the settings of a single-process service: ``suited``, overridden by ``chosen``.
 
-    Of the two that must fit each other, the one that was not chosen gives way.
+    A session must last three heartbeats, so whichever of the two was not chosen is adjusted.
     """
     found = replace(suited, **chosen)
     if "beat_ms" not in chosen:
@@ -176,10 +179,12 @@ def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSetti
 
 
 class StreamingRole:
-    """See the module; a ``Role``.
+    """The ``Role`` that runs a ``Member`` of the streaming service and its gRPC server.
+
+    It also gives the console and the Kafka role their connections to the service.
 
     Attributes:
-        member: what takes part; None: it is starting.
+        member: the running member, or None during startup.
     """
 
     def __init__(self, settings: ProcessSettings) -> None:
@@ -193,9 +198,9 @@ class StreamingRole:
         self.member: Member | None = None
 
     async def start(self, process: process.Process[Any]) -> None:
-        """Everything up to the point where it takes part.
+        """Start the server and the member, and return once it takes part in the service.
 
-        Raises: InvalidRequest: a setting, an address in use, or a store that cannot be.
+        Raises: InvalidRequest: a setting or the store is invalid, or an address is in use.
         """
         settings, parts, runtime = self._settings, process.parts, process.runtime
         network = self._network = MemoryNetwork(runtime)
@@ -250,17 +255,17 @@ class StreamingRole:
         )
 
     async def withdraw_from_kafka(self, process: process.Process[Any]) -> None:
-        """For a process that serves no Kafka clients: addresses on record under its name are not its own."""
+        """Remove any Kafka addresses recorded under this node's name, as it serves none itself."""
         store = (await process.store()).environment.catalog.store
         records = StreamRecords(store, process.runtime)
         await process.patiently(lambda: withdraw(records, self._settings.roles.node))
 
     def be(self, roles: Roles) -> None:
-        """What it is was not known before the start of the process; to be called before this role's."""
+        """Set roles that are determined only during startup. Call this before ``start``."""
         self._settings = replace(self._settings, roles=roles)
 
     def connect(self, address: str) -> StreamingClient:
-        """A client of this process, in it; not open yet."""
+        """Return an unopened in-process client of this process."""
         assert self._network is not None, "start it first"
         return StreamingClient(
             self._network.dialer("client"), [address], runtime=self._network.runtime, name="here"
@@ -268,24 +273,30 @@ class StreamingRole:
 
     @property
     def may_change(self) -> bool:
-        """Whether the console may change something."""
+        """Whether the console may make changes."""
         return self._settings.console_writes
 
     def gate(self) -> UsersOnly:
-        """Who may look at the service in the console. Raises: Unavailable: it starts."""
+        """Return the console's access policy. Raises: Unavailable: the process is starting."""
         if self.member is None:
             raise Unavailable("this process starts: try again")
         return UsersOnly(self.member.authorizer)
 
     async def connect_to_all(self) -> StreamingClient:
-        """A client of the whole service, whoever serves what; not open yet. Raises: Unavailable: it starts."""
+        """Return an unopened client that reaches every member of the service.
+
+        Raises: Unavailable: the process is starting.
+        """
         if self.member is None:
             raise Unavailable("this process starts: try again")
         dialer, addresses = self._proven_dialer("console"), [self._address]
         return StreamingClient(dialer, addresses, timeout_s=CONSOLE_TIMEOUT_S, name="console")
 
     def environment(self, name: str) -> Environment:
-        """What a client's parts in this process share; it reaches all members. Start and close its routing."""
+        """Return an environment for client code in this process, which reaches all members.
+
+        The caller must start and close its routing.
+        """
         assert self._network is not None, "start it first"
         runtime, dialer = self._network.runtime, self._proven_dialer(name)
         return Environment(
@@ -298,13 +309,16 @@ class StreamingRole:
         )
 
     async def of_other_stores(self, addresses: Sequence[str]) -> set[str]:
-        """Those of ``addresses`` where a member of another store answers. Raises: Unavailable."""
+        """Return the addresses at which a member of another store responds. Raises: Unavailable."""
         assert self._far is not None, "start it first"
         assert self._metadata is not None
         return await of_other_stores(self._far, self._metadata, addresses)
 
     def _proven_dialer(self, name: str) -> ProvenDialer:
-        """On a copy of a store, the first map names the original's members. They must not be followed."""
+        """Return a dialer that connects only to members of this store.
+
+        In a copy of a store, the first routing map names the members of the original.
+        """
         assert self._network is not None
         assert self._metadata is not None
         return ProvenDialer(
@@ -320,33 +334,37 @@ class StreamingRole:
         await node.lost.wait()
         process.fail(Conflict(f"{process.base.title} stops: {self._settings.when_lost}"))
 
-    # --- what it tells ---
+    # --- status and metrics ---
 
     @property
     def ready(self) -> Ready:
-        """The facts of the ready line."""
+        """The contents of the ready line."""
         assert self._ready is not None, "start it first"
         return self._ready
 
     @property
     def waits_for(self) -> str:
-        """A node is ready when a coordinator knows it, so that channels can follow a restart."""
+        """The reason why the node is not ready, or "".
+
+        A node is ready once a coordinator knows it, so that channels can move to it during a
+        rolling restart.
+        """
         node = None if self.member is None else self.member.node
         return (
             "no coordinator knows this node yet" if node is not None and not node.is_known else ""
         )
 
     def status(self) -> dict[str, Any]:
-        """Of coordinator and node."""
+        """Return the status of the coordinator and the node."""
         return {} if self.member is None else status_of(self.member)
 
     def collector(self, status: dict[str, Any]) -> Collector:
-        """Of coordinator and node."""
+        """Return the metrics of the coordinator and the node."""
         return StreamCollector(status, [] if self.member is None else pchannels_of(self.member))
 
 
 class Process(process.Process[Ready]):
-    """A member of the service alone in its process: `up`, `node serve`, `coordinator serve`."""
+    """The process of ``up``, ``node serve`` and ``coordinator serve``, which has no journal."""
 
     def __init__(self, settings: ProcessSettings) -> None:
         node = settings.roles.node
@@ -369,19 +387,19 @@ class Process(process.Process[Ready]):
 
     @property
     def member(self) -> Member | None:
-        """What takes part; None: it is starting."""
+        """The running member, or None during startup."""
         return self._role.member
 
     def _site(self) -> Site:
         return console_of(self, self._role)
 
     def connect(self, address: str) -> StreamingClient:
-        """A client of this process, in it; not open yet."""
+        """Return an unopened in-process client of this process."""
         return self._role.connect(address)
 
 
 async def keyring_of(process: process.Process[Any], access: Access) -> Keyring:
-    """By which other members know this process, from its first word on."""
+    """Load the keyring that authenticates this process to other members from its first request."""
     rules = await process.patiently(access_of(await process.store()).load)
     keyring = Keyring(access, process.runtime)
     keyring.keep(rules.secrets)
@@ -389,7 +407,7 @@ async def keyring_of(process: process.Process[Any], access: Access) -> Keyring:
 
 
 def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
-    """The console of a member. Called in the event loop; the process ends it."""
+    """Create a member's console, which the process closes. Call this on the event loop."""
     base = process.base
     named = {"--store": base.store, "--metadata": base.metadata, "--buffer": base.buffer}
     view = View(
@@ -408,7 +426,10 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
 
 
 def _why_closed(base: ProcessBase) -> str:
-    """Messages and keys cross the network in clear text, so they do not leave this machine."""
+    """Return why the console is disabled, or "" if HTTP listens on loopback.
+
+    The console sends messages and keys in clear text, so they must not leave this machine.
+    """
     assert base.http is not None
     if is_loopback(base.http[0]):
         return ""
@@ -419,7 +440,10 @@ def _why_closed(base: ProcessBase) -> str:
 
 
 def _direct_port(settings: ProcessSettings) -> int | None:
-    """No port that other machines reach is opened unasked."""
+    """Return the port of the direct transport: 0 for any free port, or None for no port.
+
+    A port that other machines can reach is opened only if the user asked for it.
+    """
     if not settings.roles.node or settings.direct_port == 0:
         return None
     is_local = is_loopback(parse_address(settings.listen, "--listen")[0])

@@ -1,6 +1,7 @@
 """Status and metrics of a member of the streaming service.
 
-Series with the name of a pchannel are bounded by their number, which people choose; nothing is shown per channel.
+Series are labelled by pchannel, whose number the operator chooses, and never by channel. That keeps
+the number of series bounded.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from woodpecker.streaming.member import Member
 
 PREFIX = "woodpecker_stream_"
 
-# name, meaning; of the whole member
+# The name and help text of each metric of the whole member.
 MEMBER = {
     "ready": "1 while it takes part",
     "leader": "1 while this coordinator leads",
     "epoch": "of this coordinator, while it leads",
 }
-# field of PchannelStatus, meaning
+# The fields of ``PchannelStatus`` that become metrics, with their help texts.
 PCHANNEL = {
     "term": "under which this node has it",
     "bytes_s": "bytes a second taken from producers",
@@ -38,7 +39,7 @@ ASSIGNMENTS = "pchannels that this node has been given, by what it does with the
 
 
 def status_of(member: Member) -> dict[str, Any]:
-    """What ``/status`` shows of a member."""
+    """Return a member's fields of ``/status``."""
     coordinator, node, found = member.coordinator, member.node, dict[str, Any]()
     if coordinator is not None:
         leadership = coordinator.leadership
@@ -51,19 +52,19 @@ def status_of(member: Member) -> dict[str, Any]:
 
 
 def pchannels_of(member: Member) -> list[PchannelStatus]:
-    """Those that its node has been given."""
+    """Return the status of each pchannel that is assigned to the member's node."""
     return [] if member.node is None else [owner.status for owner in member.node.owners.values()]
 
 
 class StreamCollector(Collector):
-    """Knows one status, and is asked once."""
+    """Turns one status snapshot into Prometheus metrics, for a single scrape."""
 
     def __init__(self, status: dict[str, Any], pchannels: list[PchannelStatus]) -> None:
         self._status = status
         self._pchannels = pchannels
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        """All metrics that have a value."""
+        """Yield all metrics that have a value."""
         for name, meaning in MEMBER.items():
             value = self._status.get(name)
             if value is not None:
