@@ -1,4 +1,4 @@
-"""``woodpecker docs``: the manual of the version that is installed."""
+"""``woodpecker docs``, which shows the manual of the installed version."""
 
 from __future__ import annotations
 

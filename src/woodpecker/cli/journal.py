@@ -1,4 +1,8 @@
-"""The process of a member's journal: ``server/roles/journal_child.py`` starts it, tells it its settings, and ends it by its pipe."""
+"""The entry point of a member's journal process.
+
+``server/roles/journal_child.py`` starts it, sends it its settings, and stops it by closing its
+pipe.
+"""
 
 from __future__ import annotations
 

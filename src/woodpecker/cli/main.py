@@ -1,4 +1,4 @@
-"""The command ``woodpecker``: global options and the tree of commands."""
+"""The ``woodpecker`` command, with its global options and its tree of subcommands."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ TYPED = "woodpecker.typed"  # where the context keeps the words of the command l
 
 
 class Commands(TyperGroup):
-    """The one place where errors of any command become a line and an exit code."""
+    """The root command group. It turns any command's error into one line and an exit code."""
 
     def make_context(
         self,

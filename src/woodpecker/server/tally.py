@@ -1,8 +1,4 @@
-"""The observer of a server: events go to its log, and numbers stay plain numbers until Prometheus asks.
-
-It shows the series of ``PrometheusObserver``. A block reports a dozen numbers, and the metrics of Prometheus' library
-take seven calls and a lock for each.
-"""
+"""Logs a server's events and counts its metrics cheaply."""
 
 from __future__ import annotations
 
@@ -24,7 +20,7 @@ Series = tuple[Any, ...]  # a name, then its labels as pairs
 
 
 class _Spread:
-    """One series of a histogram."""
+    """The counts of one histogram series."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -35,7 +31,13 @@ class _Spread:
 
 
 class Tally(LoggingObserver, Collector):
-    """See the module. The event loop counts; any thread may collect. ``created_s``: since 1970."""
+    """An observer that logs events and keeps metrics as plain numbers until Prometheus asks.
+
+    It exposes the same series as ``PrometheusObserver``. That class is slower: each block reports a
+    dozen numbers, and the Prometheus library takes seven calls and a lock for each.
+
+    The event loop does the counting, and any thread may collect. ``created_s`` is a Unix time.
+    """
 
     def __init__(self, area: str, created_s: float) -> None:
         super().__init__(area)

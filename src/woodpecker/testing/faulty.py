@@ -1,9 +1,4 @@
-"""Stores that fail on purpose: wrappers around the ports, by script or by seeded chance.
-
-What can befall a request: it is refused before anything happens (``UNAVAILABLE``), takes effect but the
-answer is lost (``LOST``), vanishes without an answer (``DROPPED``), takes effect only later, after the
-caller was told that nothing is known (``LATE``), or waits until the test lets it go on (``HELD``).
-"""
+"""Wrappers around the storage ports that inject faults, from a script or by seeded chance."""
 
 from __future__ import annotations
 
@@ -39,7 +34,15 @@ WRITES = ("create", "replace", "put", "remove")
 
 
 class Fault(StrEnum):
-    """See the module."""
+    """A fault that can be injected into a request.
+
+    Attributes:
+        UNAVAILABLE: the request is refused before anything happens.
+        LOST: it takes effect, but the response is lost.
+        DROPPED: it vanishes without a response.
+        LATE: it takes effect only after the caller was told that the outcome is unknown.
+        HELD: it waits until the test releases it.
+    """
 
     UNAVAILABLE = "unavailable"
     LOST = "lost"
@@ -50,11 +53,13 @@ class Fault(StrEnum):
 
 @dataclass
 class Faults:
-    """Decides what befalls each request of the stores that share it.
+    """Decides which fault, if any, hits each request of the stores that share it.
 
     Args:
-        rate: chance of a fault per write; reads only meet ``UNAVAILABLE``, a quarter as often.
-        max_delay_ms: every request takes a random time up to this, half before and half after it.
+        rate: the probability of a fault per write. Reads get only ``UNAVAILABLE``, a quarter as
+            often.
+        max_delay_ms: every request takes a random time up to this, half before it takes effect and
+            half after.
     """
 
     runtime: Runtime
@@ -233,7 +238,7 @@ class FaultyMetadata:
 
 @dataclass
 class SegmentFaults:
-    """What befalls the segments of a ``FaultySegments``; set and changed by the test at any time."""
+    """The faults of a ``FaultySegments``. The test may change them at any time."""
 
     cut_bytes: int | None = None  # small blocks, so that many are in flight
     is_full: bool = False  # no room: prepare and reserve answer NotWritten
@@ -253,7 +258,7 @@ class SegmentFaults:
 
 
 class FaultySegments:
-    """A ``SegmentStore`` with a disk that can be full, slow, or break at a block."""
+    """A ``SegmentStore`` whose disk can be full, be slow, or fail at a given block."""
 
     def __init__(self, inner: SegmentStore, faults: SegmentFaults) -> None:
         self.inner = inner
@@ -302,7 +307,7 @@ class FaultySegments:
 
 
 class FaultySegmentWriter:
-    """The open end of one segment of a ``FaultySegments``."""
+    """The writer of one open segment of a ``FaultySegments``."""
 
     def __init__(self, inner: SegmentWriter, faults: SegmentFaults) -> None:
         self._inner = inner

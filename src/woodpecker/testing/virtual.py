@@ -1,7 +1,8 @@
-"""An event loop on which time is only a number: waits cost nothing, and a hang is an error at once.
+"""An event loop with virtual time, on which waiting is free and a hang fails at once.
 
-``run(main(runtime))`` runs it to its end. When every task waits and no timer is set, nothing can ever
-happen again: ``Hang`` is raised, naming the tasks. Only for code without threads, sockets and files.
+``run(main(runtime))`` runs a coroutine to completion. If every task is waiting and no timer is set,
+nothing can ever happen again, so it raises ``Hang`` with the names of the tasks. It works only for
+code without threads, sockets and files.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ START_US = 1_700_000_000_000_000  # the wall clock when a run begins
 
 
 class Hang(AssertionError):
-    """Every task waits for something that nothing can bring about."""
+    """Raised when every task is waiting for something that can never happen."""
 
 
 class _Task(asyncio.Task[Any]):
-    """Hashes by its number: sets of tasks come out in one order in every run."""
+    """A task that hashes by its number, so that sets of tasks have the same order in every run."""
 
     def __init__(self, work: Any, *, loop: VirtualLoop, **kwargs: Any) -> None:
         loop.spawned += 1
@@ -35,7 +36,7 @@ class _Task(asyncio.Task[Any]):
 
 
 class _Clock(selectors.BaseSelector):
-    """A selector without files: to wait is to move the clock."""
+    """A selector without files, which advances the clock instead of waiting."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -63,7 +64,10 @@ class _Clock(selectors.BaseSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """See the module; remembers what its exception handler was told in ``complaints``."""
+    """An event loop whose clock jumps to the next timer instead of waiting for it.
+
+    ``complaints`` collects what was reported to its exception handler.
+    """
 
     def __init__(self) -> None:
         self._clock = _Clock()
@@ -79,7 +83,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class VirtualRuntime:
-    """``Runtime`` on a virtual loop: one seed, one run."""
+    """A ``Runtime`` for a virtual loop. The same seed always gives the same run."""
 
     def __init__(self, seed: int = 0) -> None:
         self.rng = random.Random(seed)

@@ -1,4 +1,4 @@
-"""``woodpecker broadcast send|list|show|resume``; ``broadcast KEY --to a,b`` sends as well."""
+"""``woodpecker broadcast send|list|show|resume``. ``broadcast KEY --to a,b`` also sends."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SEND = "send"
 
 
 class _Commands(TyperGroup):
-    """A first word that is no command of the group is the key of a broadcast to send."""
+    """Treats a first word that is not a subcommand as the key of a broadcast to send."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  click's context
         if args and not args[0].startswith("-") and args[0] not in self.commands:

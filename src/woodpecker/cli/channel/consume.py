@@ -1,4 +1,4 @@
-"""``woodpecker consume`` and ``subscribe``: messages of a channel to stdout."""
+"""``woodpecker consume`` and ``subscribe``, which print a channel's messages to stdout."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ Template = Annotated[
 
 
 class Ack(StrEnum):
-    """What ``subscribe`` acknowledges."""
+    """Whether ``subscribe`` acknowledges the messages that it prints."""
 
     AUTO = "auto"
     NONE = "none"

@@ -1,4 +1,4 @@
-"""``woodpecker group list|describe|reset|delete``: groups of Kafka's consumers."""
+"""``woodpecker group list|describe|reset|delete``, which manage Kafka consumer groups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copying messages of a channel to a stream of bytes."""
+"""Writes a channel's messages to a byte stream in the requested format."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from woodpecker.streaming.core.values import ANYTHING, Where
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What is to be printed, and how."""
+    """Specifies which messages to print and in which format."""
 
     name: str
     start: str

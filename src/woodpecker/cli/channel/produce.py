@@ -1,4 +1,4 @@
-"""``woodpecker produce``: lines of a file or of stdin become messages of a channel."""
+"""``woodpecker produce``, which sends the lines of a file or of stdin to a channel."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Form(StrEnum):
-    """How input becomes messages."""
+    """The input format of ``produce``."""
 
     LINES = "lines"
     JSONL = "jsonl"

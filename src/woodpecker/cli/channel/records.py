@@ -1,7 +1,9 @@
-"""One message as a line of JSON, and back: what ``--format jsonl`` means for channels.
+"""Converts a channel's messages to and from lines of JSON (``--format jsonl``).
 
-``{"seq": 0, "index": 0, "tick": 1, "key": "k", "type": "t", "properties": [["name", "value"]], "payload":
-"text"}``. Bytes that are no UTF-8 stand as ``payload_base64``, ``key_base64``, ``properties_base64``.
+    {"seq": 0, "index": 0, "tick": 1, "key": "k", "type": "t",
+     "properties": [["name", "value"]], "payload": "text"}
+
+Bytes that are not UTF-8 appear as ``payload_base64``, ``key_base64`` or ``properties_base64``.
 """
 
 from __future__ import annotations

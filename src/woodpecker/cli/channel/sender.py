@@ -1,4 +1,4 @@
-"""Handing lines to a producer, many in flight, and counting what became durable."""
+"""Sends input lines through a producer, many at a time, and counts those that became durable."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ BATCH_BYTES = 8 << 20  # of one call within a transaction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What is to be sent, and how."""
+    """Specifies what to send and how to turn it into messages."""
 
     name: str
     source: Source
@@ -45,7 +45,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """Where a message was written."""
+    """The position at which a message was written."""
 
     seq: int
     index: int
@@ -54,7 +54,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Produced:
-    """What was sent durably, and by whom; of a transaction, ``first`` and ``last`` are its place."""
+    """Reports what was sent durably, and by which producer.
+
+    For a transaction, ``first`` and ``last`` are the position of the transaction.
+    """
 
     count: int
     first: Place | None
@@ -89,7 +92,7 @@ async def send_input(client: StreamingClient, request: Request) -> Produced:
 
 
 class _Sender:
-    """Submits messages in order; the queue of the producer bounds what is in flight."""
+    """Submits messages in order. The producer's queue limits how many are in flight."""
 
     def __init__(self, producer: Producer) -> None:
         self._producer = producer

@@ -1,4 +1,4 @@
-"""``woodpecker channel list --sizes``: what channels hold, and how much comes."""
+"""``woodpecker channel list --sizes``, which shows each channel's size and message rate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""``woodpecker audit``: who was refused what, and what was made, deleted, granted and moved."""
+"""``woodpecker audit``, which prints the audit log.
+
+The log records refused requests and what was created, deleted, granted or moved.
+"""
 
 from __future__ import annotations
 

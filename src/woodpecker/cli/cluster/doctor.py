@@ -1,4 +1,4 @@
-"""``woodpecker doctor``: try the store, and say what to expect of it."""
+"""``woodpecker doctor``, which tests a store and reports what to expect of it."""
 
 from __future__ import annotations
 

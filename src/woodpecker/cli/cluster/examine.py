@@ -1,4 +1,4 @@
-"""What ``doctor`` looks at, in order, and what it concludes."""
+"""The sequence of checks that ``doctor`` runs, and the advice that it derives from them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker logstore serve``: one LogStore node."""
+"""``woodpecker logstore serve``, which runs one LogStore node."""
 
 from __future__ import annotations
 

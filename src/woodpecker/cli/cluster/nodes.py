@@ -1,4 +1,4 @@
-"""``woodpecker node list|show|drain|cancel-drain|forget``, of LogStore nodes and streaming nodes."""
+"""``woodpecker node list|show|drain|cancel-drain|forget``, for LogStore and streaming nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ LOOK_MS = 500.0
 
 
 class Role(StrEnum):
-    """What a node does."""
+    """The kind of a node."""
 
     LOGSTORE = "logstore"
     STREAMING = "streaming"
@@ -48,7 +48,7 @@ RoleOf = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Nodes:
-    """Their records, and the way to them."""
+    """Gives the node commands the nodes' records and the connections to them."""
 
     session: Session
     client: Client

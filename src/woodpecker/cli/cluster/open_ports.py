@@ -1,4 +1,4 @@
-"""Ports of a service that admit strangers, as ``woodpecker status`` finds them by trying."""
+"""Probes a service for ports that admit unauthenticated clients, for ``woodpecker status``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``doctor`` tries on a store. Everything it writes is removed again."""
+"""The tests that ``doctor`` runs on a store. They remove everything that they write."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FREE_LIMIT_BYTES = 1 << 30
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """One thing that was tried. ``ok`` None: worth knowing, neither good nor bad."""
+    """The result of one check. ``ok`` is None if the result is only informational."""
 
     name: str
     ok: bool | None
@@ -34,7 +34,7 @@ class Check:
 
 @dataclass(slots=True, kw_only=True)
 class Findings:
-    """All checks, and the figures measured (units in the names)."""
+    """Collects all checks and the measured figures, whose names include their units."""
 
     checks: list[Check] = field(default_factory=list)
     figures: dict[str, float] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""``woodpecker quota set|list|remove``: limits that the channels of a prefix share."""
+"""``woodpecker quota set|list|remove``, for limits shared by the channels under a prefix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""``woodpecker cluster secret``: by which members know one another, and clients that cannot read the store."""
+"""``woodpecker cluster secret``, which prints, renews or requires the cluster's secret.
+
+The secret authenticates members to one another, and clients that cannot read the store.
+"""
 
 from __future__ import annotations
 

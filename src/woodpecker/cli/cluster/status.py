@@ -1,4 +1,8 @@
-"""``woodpecker status`` and ``cluster mode``: who is there, what a message survives, and the decision about that."""
+"""``woodpecker status`` and ``cluster mode``.
+
+``status`` shows the members and which failures a message survives. ``cluster mode`` chooses where
+new messages are written first.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ MODE_TIMEOUT_MS = 60_000.0
 
 
 class Mode(StrEnum):
-    """Where new messages of channels go first."""
+    """Where new messages are written first: to the store, or to a quorum of journals."""
 
     OBJECT = "object"
     QUORUM = "quorum"
@@ -45,7 +49,7 @@ class Mode(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """What is on record, and who answers."""
+    """A snapshot of the cluster's records and of which processes respond."""
 
     members: Sequence[dict[str, Any]]  # as ``stream_nodes.facts``
     records: Sequence[NodeRecord]

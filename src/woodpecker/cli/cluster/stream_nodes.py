@@ -1,4 +1,4 @@
-"""Streaming nodes among the nodes of a cluster: `node list`, `show`, `drain`, `cancel-drain`, `forget`."""
+"""Implements ``node list|show|drain|cancel-drain|forget`` for streaming nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker coordinator serve`` and ``node serve``: separate processes of the streaming service."""
+"""``woodpecker coordinator serve`` and ``node serve``, which each run one streaming role."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker ui``: the console on a store, whether or not a service runs on it."""
+"""``woodpecker ui``, which serves the console for a store, with or without a running service."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
 
 
 class _Service:
-    """The way to the service that the store has on record."""
+    """Connects to the streaming service at the addresses recorded in the store."""
 
     def __init__(self, store: Client, access: Access) -> None:
         self._store = store

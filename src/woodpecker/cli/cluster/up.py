@@ -1,4 +1,4 @@
-"""``woodpecker up``: a whole service in one process, or with ``--advertise`` one member of a cluster."""
+"""``woodpecker up``, which runs a whole service or, with ``--advertise``, one cluster member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker user add|list|remove|grant|revoke``: people and programs, and what they may do with channels."""
+"""``woodpecker user add|list|remove|grant|revoke``, which manage users and their permissions."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""How commands are registered, so that all of them take what hands type.
+"""Registers commands so that all of them parse their arguments in the same forgiving way.
 
-A ``Group`` is a ``typer.Typer``. Its commands also take the global options (``--store``, ``--output`` ...)
-behind their name, and numbers below zero as arguments:
+A ``Group`` is a ``typer.Typer``. Its commands also accept the global options (``--store``,
+``--output`` and so on) after their name, and negative numbers as arguments:
 
     group = Group(help="Durable places of consumers in a log.")
     group.command("list")(list_cursors)
@@ -72,7 +72,7 @@ DEFAULTS: dict[str, Any] = {"debug": False}  # of the others: None
 
 
 class Group(typer.Typer):
-    """Commands that belong together. Without arguments it prints its help."""
+    """A group of related commands. Without arguments it prints its help."""
 
     def __init__(self, *, help: str, **settings: Any) -> None:  # noqa: ANN401  as typer.Typer
         super().__init__(no_args_is_help=True, help=help, **settings)
@@ -124,7 +124,7 @@ def with_globals(command: Callable[..., None]) -> Callable[..., None]:
 
 
 class Command(TyperCommand):
-    """Takes ``-1`` and ``-5m`` as arguments, where others see options that do not exist."""
+    """A command that parses ``-1`` and ``-5m`` as arguments instead of as unknown options."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  click's or typer's own
         """As ever, with arguments below zero where no parser takes them for options."""

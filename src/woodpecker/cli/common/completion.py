@@ -1,4 +1,4 @@
-"""Names of logs and channels for the shell, when Tab is pressed: soon, or none at all."""
+"""Shell completion of log and channel names. After a timeout or an error it offers none."""
 
 from __future__ import annotations
 

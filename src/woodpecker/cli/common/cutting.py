@@ -1,8 +1,9 @@
-"""Cutting a stream of bytes into entries, and entries back into bytes.
+"""Splits a byte stream into entries, in one of three formats.
 
-``lines``: an entry per line, without its newline; a last line without one carries the header
-``no-eol``, so that reading gives the same bytes again. ``raw``: pieces of equal size. ``jsonl``: one
-JSON object per entry, as ``cli/log/records.py`` writes it, or an array of them.
+- ``lines``: one entry per line, without its newline. A last line that has no newline gets the
+  header ``no-eol``, so that reading returns the same bytes.
+- ``raw``: pieces of equal size.
+- ``jsonl``: one JSON object per entry, as ``entry_records.py`` writes it, or an array of them.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ Entries = Sequence[bytes | Entry]
 
 
 class Cutter(Protocol):
-    """Takes the input piece by piece."""
+    """Turns input into entries, one chunk at a time."""
 
     def cut(self, chunk: bytes) -> Entries:
         """The entries complete with this piece. Raises: InvalidRequest."""
@@ -47,7 +48,7 @@ def make_cutter(form: Format, entry_bytes: int) -> Cutter:
 
 
 class Lines:
-    """Lines by their newline; carriage returns and all other bytes stay in the payload."""
+    """Splits input at newlines. Carriage returns and all other bytes stay in the payload."""
 
     def __init__(self) -> None:
         self._open: list[bytes] = []  # parts of a line that has no end yet
@@ -85,7 +86,7 @@ class Lines:
 
 
 class JsonLines:
-    """An entry per JSON document: one a line, or an array."""
+    """Makes one entry of each JSON document, given one per line or in an array."""
 
     def __init__(self) -> None:
         self._documents = Documents()
@@ -110,7 +111,7 @@ class JsonLines:
 
 
 class Pieces:
-    """Pieces of ``entry_bytes``; the last one is shorter."""
+    """Splits input into pieces of ``entry_bytes``. The last one may be shorter."""
 
     def __init__(self, entry_bytes: int) -> None:
         self._size = entry_bytes

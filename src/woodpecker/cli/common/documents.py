@@ -1,4 +1,4 @@
-"""JSON documents out of a stream of bytes: one a line, or arrays and objects over several lines."""
+"""Splits a byte stream into JSON documents: one per line, or multi-line arrays and objects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BETWEEN = b" \t\r\n,"
 
 
 class Document(NamedTuple):
-    """The bytes of one JSON value, and the number of the line where it begins."""
+    """The bytes of one JSON value and the number of the line on which it begins."""
 
     data: bytes
     line: int
@@ -63,7 +63,7 @@ def text_pairs(found: Mapping[str, Any], name: str) -> list[tuple[str, str]]:
 
 
 class Documents:
-    """Cuts input into documents. How its first line looks decides: one a line, or by their brackets."""
+    """Splits input into documents, by lines or by brackets, depending on its first line."""
 
     def __init__(self) -> None:
         self._utf8 = Utf8()
@@ -110,7 +110,7 @@ class Documents:
 
 
 class _Brackets:
-    """Finds where objects end; those of an array are documents of their own."""
+    """Finds the end of each object by its brackets. Objects in an array are separate documents."""
 
     def __init__(self) -> None:
         self._line = 1

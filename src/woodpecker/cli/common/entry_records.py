@@ -1,7 +1,9 @@
-"""One entry as a line of JSON, and back: what ``--format jsonl`` means.
+"""Converts log entries to and from lines of JSON (``--format jsonl``).
 
-``{"seq": 0, "timestamp_us": 1, "headers": [["name", "value"]], "payload": "text"}``. Bytes that are
-no UTF-8 stand as ``payload_base64``, and all headers as ``headers_base64`` if one is such.
+    {"seq": 0, "timestamp_us": 1, "headers": [["name", "value"]], "payload": "text"}
+
+A payload that is not UTF-8 appears as ``payload_base64``. If any header is not UTF-8, all headers
+appear as ``headers_base64``.
 """
 
 from __future__ import annotations

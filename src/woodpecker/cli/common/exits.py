@@ -1,4 +1,4 @@
-"""Exit codes, one per class of error (docs/cli.md), and the one place that turns errors into them."""
+"""Turns errors into exit codes, with one code for each class of error (docs/cli.md)."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ WORDS = {
 
 
 class Terminated(BaseException):
-    """SIGTERM ended the command, after it had closed what it had open."""
+    """Raised when SIGTERM has ended the command, after it has closed what it had open."""
 
 
 class Debug:
-    """Whether ``--debug`` was given; set once, before anything can fail."""
+    """Records whether ``--debug`` was given. It is set once, before anything can fail."""
 
     on = False
 

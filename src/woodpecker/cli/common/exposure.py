@@ -1,4 +1,4 @@
-"""Files that are nobody else's business, and can be read by other users of this machine."""
+"""Detects secret files that other users of this machine can read, and warns about them."""
 
 from __future__ import annotations
 

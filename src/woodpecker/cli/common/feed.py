@@ -1,7 +1,7 @@
-"""Reading a file or stdin in big pieces, ahead, on a thread of its own.
+"""Reads ahead from a file or stdin in large chunks, on a separate thread.
 
-A thread stuck in ``read`` of a silent pipe must not keep the process alive after Ctrl-C, so it is a
-daemon and owns nothing but the descriptor.
+A thread that is blocked reading an idle pipe must not keep the process alive after Ctrl-C. So it is
+a daemon thread and owns nothing but the descriptor.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ AHEAD = 3
 
 
 class Feed:
-    """Pieces of up to ``chunk_bytes``. ``exact``: only the last one is shorter, whatever the source.
+    """Reads a file in chunks of up to ``chunk_bytes``. The ``path`` "-" means stdin.
 
-    ``path`` "-" is stdin. Raises: NotFound, InvalidRequest: the file cannot be read.
+    With ``exact``, only the last chunk can be shorter, whatever the source.
+
+    Raises: NotFound, InvalidRequest: the file cannot be read.
     """
 
     def __init__(self, path: str, chunk_bytes: int, *, exact: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Formats of entries on the command line; what they mean is in docs/cli.md."""
+"""The input and output formats of entries on the command line. docs/cli.md describes them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class Format(StrEnum):
-    """How input becomes entries."""
+    """The format in which input is split into entries."""
 
     LINES = "lines"
     JSONL = "jsonl"
@@ -14,7 +14,7 @@ class Format(StrEnum):
 
 
 class Shape(StrEnum):
-    """How entries are printed."""
+    """The format in which entries are printed."""
 
     LINES = "lines"
     JSONL = "jsonl"

@@ -1,4 +1,4 @@
-"""Opening a log by the name that was typed, which may be that of a channel."""
+"""Opens a log by name, and suggests the right command if the name belongs to a channel."""
 
 from __future__ import annotations
 

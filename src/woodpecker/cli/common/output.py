@@ -1,4 +1,4 @@
-"""Printing results: JSON that stays stable, or text for people."""
+"""Prints results, either as JSON with stable fields or as text for people."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flags for prices, the same wherever money is counted."""
+"""The price flags shared by all commands that estimate costs."""
 
 from __future__ import annotations
 

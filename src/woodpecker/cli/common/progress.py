@@ -1,4 +1,4 @@
-"""A progress bar, on a terminal only."""
+"""A progress bar that appears only on a terminal."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from typing import Any, Self, TextIO
 
 
 class Progress:
-    """Bytes done of ``total_bytes`` (None: unknown). Silent where ``stream`` is no terminal."""
+    """Shows how many of ``total_bytes`` are done, where None means that the total is unknown.
+
+    It prints nothing unless ``stream`` is a terminal.
+    """
 
     def __init__(self, total_bytes: int | None, stream: TextIO) -> None:
         self._bar: Any = None

@@ -1,4 +1,4 @@
-"""What every command that goes on until it is told to end has in common: signals, its log, its end."""
+"""Signal handling, logging and shutdown for every command that runs until it is stopped."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Until = Callable[[Callable[[], None]], AbstractContextManager[asyncio.Event]]
 
 
 class Server(Protocol[Facts_co]):
-    """A process of the service: a LogStore node, or a member of the streaming service."""
+    """A process that ``run_server`` runs: a LogStore node or a member of the streaming service."""
 
     async def start(self) -> Facts_co:
         """Begin; what the ready line tells."""
@@ -85,7 +85,10 @@ def _end_for_sure() -> None:
 
 
 class LogLines(logging.Formatter):
-    """Keeps each message on one line, so that no name which a client chose can forge a line or steer a terminal."""
+    """Keeps each log message on one line.
+
+    Otherwise a name chosen by a client could forge a log line or control a terminal.
+    """
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  logging's name
         return one_line(super().formatMessage(record))

@@ -1,4 +1,4 @@
-"""One run of the command line: its settings, its client, its event loop."""
+"""The settings, client and event loop of one invocation of the command line."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Session:
-    """Global flags; the settings are put together when a command first asks."""
+    """Holds the global flags, and resolves the settings when a command first needs them."""
 
     flags: dict[str, Value]
     _config: Config | None = None

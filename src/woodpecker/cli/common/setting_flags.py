@@ -1,4 +1,4 @@
-"""Settings as flags of one command, made from the one table (``config.py``)."""
+"""Generates a command's flags from the table of settings in ``config.py``."""
 
 from __future__ import annotations
 

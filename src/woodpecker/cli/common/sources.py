@@ -1,4 +1,4 @@
-"""Where input comes from: a file, stdin, or texts on the command line."""
+"""Selects a command's input: a file, stdin, or texts on the command line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A command's way to the streaming service: by the addresses given, else by what the store has on record."""
+"""Connects a command to the streaming service, at the given addresses or those in the store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Words to systemd: that a server is ready, that its loop runs, that it ends (sd_notify(3)). Elsewhere nothing."""
+"""Notifies systemd of readiness, liveness and shutdown (sd_notify(3))."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from woodpecker.runtime.runtime import SystemRuntime
 
 
 class Supervisor:
-    """Whoever started this process, if he wants to hear of it. One event loop."""
+    """Sends notifications to ``NOTIFY_SOCKET``, and does nothing if that is not set.
+
+    Use it on one event loop.
+    """
 
     def __init__(self) -> None:
         self._address = os.environ.get("NOTIFY_SOCKET", "")

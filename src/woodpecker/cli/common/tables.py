@@ -1,4 +1,4 @@
-"""Tables as lines of text: as wide as they are for a pipe, and never wider than a terminal."""
+"""Formats tables as text, at full width for a pipe and fitted to the width of a terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``--template '%o %k %v'``: how each entry or message is printed, one a line."""
+"""Implements ``--template '%o %k %v'``, which formats each entry or message as one line."""
 
 from __future__ import annotations
 

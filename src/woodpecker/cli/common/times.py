@@ -1,4 +1,4 @@
-"""Durations and timestamps as options and input files give them."""
+"""Interprets the durations and timestamps that are given in options and input files."""
 
 from __future__ import annotations
 

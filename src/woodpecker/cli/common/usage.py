@@ -1,4 +1,4 @@
-"""A mistake on the command line as one line, with what to type instead."""
+"""Reports a usage error in one line, together with what to type instead."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker bench``: every figure of the documents, measured again, beside the back end's limit."""
+"""``woodpecker bench``, which measures the documented figures beside the back end's own limit."""
 
 from __future__ import annotations
 

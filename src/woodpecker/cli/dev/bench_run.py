@@ -1,4 +1,4 @@
-"""What all commands of ``woodpecker bench`` have in common: where to measure, what to do with the result."""
+"""What all ``woodpecker bench`` commands share: choosing the target and reporting the result."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ WITH_METADATA = ("append", "read", "tail", "mixed", "open", "many-logs")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """The flags of every measurement."""
+    """The flags that every benchmark accepts."""
 
     ctx: typer.Context
     store: Annotated[

@@ -1,4 +1,4 @@
-"""``woodpecker dev cluster``: a whole cluster on this machine, of real processes."""
+"""``woodpecker dev cluster``, which runs a whole cluster as real processes on this machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a development cluster consists of, and what of it lies in its directory (``cluster.json``)."""
+"""Plans the processes of a development cluster, and stores the plan in ``cluster.json``."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _WEED_PORTS = ("s3.port", "master.port", "volume.port", "filer.port", "admin.por
 
 @dataclass(slots=True, kw_only=True)
 class Node:
-    """A LogStore node, streaming node or coordinator: its ports and zone, for ever."""
+    """The permanent name, ports and zone of a LogStore node, streaming node or coordinator."""
 
     name: str
     port: int
@@ -53,7 +53,10 @@ class Node:
 
 @dataclass(slots=True, kw_only=True)
 class Layout:
-    """The file. ``etcd`` and ``s3`` are ports by the name of the flag that takes them."""
+    """The contents of ``cluster.json``.
+
+    ``etcd`` and ``s3`` map the name of each port's flag to the port.
+    """
 
     version: int = 1
     nodes: list[Node] = field(default_factory=list)
@@ -90,7 +93,7 @@ class Layout:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Program:
-    """One process of the cluster."""
+    """Describes how to start one process of the cluster and how to tell that it is ready."""
 
     name: str
     role: str  # "logstore", "streaming", "coordinator", "etcd", "s3"
@@ -103,7 +106,7 @@ class Program:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """What the command line asks for; None and False: as it was before, or the default."""
+    """What the command line asks for. None and False keep the previous value or the default."""
 
     nodes: int | None = None
     streaming: int | None = None

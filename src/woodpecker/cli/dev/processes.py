@@ -1,4 +1,4 @@
-"""The processes of a development cluster: started, waited for, watched and ended."""
+"""Starts, awaits, monitors and stops the processes of a development cluster."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
 
 class Child:
-    """One running process; its output goes to its log.
+    """One running process, whose output goes to its log file.
 
-    In a session of its own, so that Ctrl-C on the terminal reaches only the command that started it.
+    It runs in its own session, so that Ctrl-C reaches only the command that started it.
     """
 
     def __init__(self, program: Program, process: asyncio.subprocess.Process) -> None:

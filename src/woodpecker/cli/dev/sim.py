@@ -1,4 +1,4 @@
-"""``woodpecker sim``: the drivers of this version in a simulated world full of faults, seed by seed."""
+"""``woodpecker sim``, which runs this version's drivers under simulated faults, seed by seed."""
 
 from __future__ import annotations
 

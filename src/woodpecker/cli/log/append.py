@@ -1,4 +1,4 @@
-"""``woodpecker append``: bytes of a file or of stdin become entries."""
+"""``woodpecker append``, which appends the contents of a file or of stdin to a log as entries."""
 
 from __future__ import annotations
 

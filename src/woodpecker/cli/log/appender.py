@@ -1,4 +1,4 @@
-"""Handing batches to a writer, several in flight, and counting what became durable."""
+"""Appends batches through a writer, several at a time, and counts what became durable."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SESSION_CHUNK_BYTES = 1 << 20  # fixed: a producer's batches must be cut alike b
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What is to be appended, and how."""
+    """Specifies what to append and how to split it into entries."""
 
     name: str
     source: Source
@@ -41,7 +41,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Appended:
-    """What an append did; seqs are None if nothing was written."""
+    """Reports the result of an append. The first and last seq are None if nothing was written."""
 
     count: int
     first_seq: int | None
@@ -52,10 +52,10 @@ class Appended:
 
 
 class Appender:
-    """Appends batches in order. With a producer session each has a number, and is written once.
+    """Appends batches in order. With a producer session, each is numbered and written only once.
 
-    A repeated run skips what its session has written already; the newest of those are sent again, so
-    that an input that is not the same is noticed.
+    A repeated run skips the batches that its session has already written. It resends the newest of
+    them, so that a changed input is detected.
     """
 
     def __init__(self, writer: LogWriter, *, by_session: bool) -> None:

@@ -1,4 +1,4 @@
-"""Copying entries of a log to a stream of bytes, a batch at a time."""
+"""Writes a log's entries to a byte stream, one batch at a time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from woodpecker.segments.prefetch import closing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What is to be printed, and how."""
+    """Specifies which entries to print and in which format."""
 
     name: str
     start: str

@@ -1,4 +1,4 @@
-"""``woodpecker log trim|verify|gc|recover``: what keeps a log in order."""
+"""``woodpecker log trim|verify|gc|recover``, the maintenance commands for a log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Options of a log as flags, made from the one table of bounds (``core/options.py``)."""
+"""Generates flags for a log's options from the table of bounds in ``core/options.py``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``woodpecker plan``: what a log would take and cost in each mode."""
+"""``woodpecker plan``, which estimates what a log would need and cost in each mode."""
 
 from __future__ import annotations
 

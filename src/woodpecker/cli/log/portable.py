@@ -1,4 +1,4 @@
-"""``woodpecker export|import``: a log as one portable file; ``backup|restore``: a whole store."""
+"""``woodpecker export|import`` for one log as a file, and ``backup|restore`` for a whole store."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
 
 
 class _Reports:
-    """Tells of each log when it is done; in JSON of all at the end."""
+    """Reports each log as it finishes. With JSON output, it reports all of them at the end."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -1,4 +1,4 @@
-"""Places in a log as text: ``--from`` and ``--to``."""
+"""Parses the log positions given to ``--from`` and ``--to``."""
 
 from __future__ import annotations
 

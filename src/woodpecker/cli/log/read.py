@@ -1,4 +1,4 @@
-"""``woodpecker read``: entries of a log to stdout."""
+"""``woodpecker read``, which prints a log's entries to stdout."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looking at the replicas of one segment of kind quorum, each asked of its own node."""
+"""Inspects the replicas of a ``quorum`` segment by asking each node for its own."""
 
 from __future__ import annotations
 

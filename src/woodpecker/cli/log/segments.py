@@ -1,4 +1,4 @@
-"""``woodpecker segment list|show|fence|seal``: the parts a log consists of, of all kinds."""
+"""``woodpecker segment list|show|fence|seal``, for a log's segments of any kind."""
 
 from __future__ import annotations
 

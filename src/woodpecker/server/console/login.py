@@ -169,8 +169,7 @@ class Authenticator:
         self._runtime = runtime
 
     async def greet(self, shown: str) -> Visitor:
-        """Return the visitor that an ``Authorization`` header identifies, or None if access is
-        open.
+        """Return the visitor named by an ``Authorization`` header, or None if access is open.
 
         Raises: AccessDenied.
         """

@@ -1,7 +1,4 @@
-"""The console as a site of the process's HTTP server: static pages, and the routes of /api/v1.
-
-Requests come in threads. What they ask for is done in the process's event loop, and written as JSON in the thread.
-"""
+"""Serves the console on the process's HTTP server: static pages and the routes under /api/v1."""
 
 from __future__ import annotations
 
@@ -69,10 +66,13 @@ _log = logging.getLogger("woodpecker.http")
 
 
 class Console:
-    """See the module; a ``Site``. Made in the event loop; ``close`` it there.
+    """The ``Site`` that answers the console's HTTP requests.
+
+    Requests arrive on threads. Their work runs on the process's event loop, and the thread then
+    encodes the result as JSON. Create and close the console on that loop.
 
     Args:
-        closed: why nothing is shown; "": it is.
+        closed: the reason why all requests are refused, or "" if the console is enabled.
     """
 
     def __init__(self, view: View, runtime: Runtime, *, closed: str = "") -> None:
@@ -148,7 +148,10 @@ class Console:
 
 
 class Visit:
-    """One request of one visitor, in the event loop. ``work``, then of a stream ``look`` and ``leave``."""
+    """Authenticates, authorizes and runs one request on the event loop.
+
+    Call ``work`` first. For a stream, then call ``look`` repeatedly and finally ``leave``.
+    """
 
     def __init__(self, backend: Backend, route: Route, wanted: object, shown: str) -> None:
         self._backend = backend
@@ -163,7 +166,7 @@ class Visit:
         self._context: AbstractAsyncContextManager[LiveTail] | None = None
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
-        """The answer, or what a stream takes its events from. Raises: TurnedAway, what the route raises."""
+        """Return the response or the live tail. Raises: AccessDenied, or the route's error."""
         self._visitor = await self._backend.reception.greet(self._shown)
         VISITOR.set(self._visitor)
         if visiting_user() and possible_topic(self._channel):
@@ -180,13 +183,13 @@ class Visit:
         return await self._context.__aenter__()
 
     async def look(self, live: LiveTail) -> Tail | None:
-        """What has come a little later. Raises: TurnedAway: he has lost his right meanwhile."""
+        """Wait briefly and return new events. Raises: AccessDenied: the permission was revoked."""
         await self._backend.runtime.sleep_ms(EVENT_MS)
         self._check()
         return live.take()
 
     async def leave(self) -> None:
-        """He looks no more."""
+        """Close the live tail."""
         if self._context is not None:
             await self._context.__aexit__(None, None, None)
 
@@ -204,7 +207,7 @@ class Visit:
 
 
 class _Events:
-    """What a reader of the live tail is sent, for the thread that serves him."""
+    """Iterates over the events of a live tail, for the thread that sends them to the reader."""
 
     def __init__(
         self,

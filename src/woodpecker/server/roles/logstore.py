@@ -288,7 +288,7 @@ class LogStoreRole:
         return node
 
     async def _bind(self, node: Node, process: Process[Any]) -> TcpServer:
-        """Bind the server, which refuses blocks too large for a journal file before it reads them."""
+        """Bind the server. It refuses blocks too large for a journal file before reading them."""
         host, port = self._settings.listen
         most = min(WireSettings().max_payload_bytes, self._settings.node.max_block_bytes)
         wire = WireSettings(max_payload_bytes=most)

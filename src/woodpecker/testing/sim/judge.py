@@ -1,4 +1,4 @@
-"""After the faults: the last writer, the last cleaning, and what all witnesses together say."""
+"""The final phase of a simulated run, after the faults have ended."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ CALM = 0.1  # ms
 
 
 class Judge:
-    """See the module. It is a process like others, with a good connection."""
+    """Runs a last writer and a last cleanup on each log, then checks all observations together.
+
+    Its clients are simulated processes like any other, but with a fault-free connection.
+    """
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage

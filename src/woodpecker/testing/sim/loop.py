@@ -1,12 +1,7 @@
 """A virtual event loop shared by several simulated processes, which it can stop, wake and kill.
 
-A process is a mark in the context of its tasks. Everything a task starts inherits the mark, and the
-loop looks at it before it runs a callback: callbacks of a stopped process are kept back until it goes
-on, those of a killed one never run again, not even ``finally``. Code without a mark is the world:
-servers, networks, whoever orders the faults.
-
-Between processes there is no order that anybody could rely on: with ``interleave`` a seed draws it.
-Within one process callbacks run in the order asyncio promises.
+A process is a marker in the context of its tasks, and everything that a task starts inherits it.
+Code without a marker belongs to the environment: servers, networks and the fault injector.
 """
 
 # ruff: noqa: SLF001  a loop is made of the private parts of asyncio's
@@ -35,7 +30,7 @@ MAX_STILL_TURNS = 50_000  # ... and one that does not let time pass
 
 
 class Process:
-    """A simulated operating-system process: its tasks live and die together."""
+    """A simulated operating-system process, whose tasks are stopped and killed together."""
 
     def __init__(self, loop: SimLoop, name: str) -> None:
         self.name = name
@@ -86,10 +81,14 @@ def current() -> Process | None:
 
 
 class SimLoop(VirtualLoop):
-    """See the module.
+    """Runs the callbacks of simulated processes according to the state of each process.
+
+    The callbacks of a stopped process are held back until it resumes. Those of a killed process
+    never run again, not even ``finally`` blocks. Within a process, callbacks run in the order that
+    asyncio guarantees. Between processes no order is guaranteed.
 
     Args:
-        interleave: draws whose callback comes next; None: first come, first served.
+        interleave: picks at random which process runs next. None means first come, first served.
     """
 
     _ready: Any

@@ -1,4 +1,4 @@
-"""What befalls LogStore nodes, their disks, and the network between them and everybody."""
+"""Simulated faults of LogStore nodes, their disks and their network."""
 
 from __future__ import annotations
 
@@ -34,10 +34,11 @@ MESSAGES = ("Append", "Append", "Append", "Fence", "Repair", "Read", "Advance", 
 
 
 class NodeNemesis:
-    """See the module; one strike per call. Everything ends with ``stop``.
+    """Injects one node, disk or network fault per call of ``strike``. ``stop`` ends all faults.
 
     Args:
-        strikes: those there will be. run: starts a task of the world (an administrator's).
+        strikes: the faults that this run will inject.
+        run: starts a task outside the simulated processes, such as an administrator's action.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What the roles of a run share: the plan, the logs, and the rules for errors that may be met."""
+"""What the roles of a simulated run share: the plan, the logs, and which errors are acceptable."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ BORNE = (Fenced, NotWritten, OutcomeUnknown, Unavailable, Conflict, OutOfRange)
 
 @dataclass(slots=True)
 class Batch:
-    """A producer's batch that is sent until it is acknowledged, by whichever process comes next."""
+    """A producer's batch. Whichever process comes next resends it until it is acknowledged."""
 
     sequence: int
     made: list[Made]
@@ -43,7 +43,7 @@ class Batch:
 
 @dataclass(slots=True, kw_only=True)
 class LogState:
-    """What the users of one log know together, as if they kept it in a database of their own."""
+    """What the users of one log know together, as if they kept it in their own database."""
 
     name: str
     log_id: str
@@ -56,7 +56,10 @@ class LogState:
 
 @dataclass(slots=True, kw_only=True)
 class Stage:
-    """See the module. ``logs`` by name, the living incarnation; ``graveyard``: those deleted."""
+    """Holds the world, the plan and the logs that all roles of a run share.
+
+    ``logs`` maps each name to its current log, and ``graveyard`` lists the deleted ones.
+    """
 
     world: World
     plan: Plan
@@ -86,7 +89,7 @@ class Stage:
 
 
 class Role:
-    """One process at work on one log; subclasses say what it does."""
+    """One simulated process that works on one log. Subclasses define what it does."""
 
     def __init__(self, stage: Stage, machine: Machine, name: str) -> None:
         self.stage = stage

@@ -1,8 +1,4 @@
-"""Looks over the shoulder of the stores: every manifest written, every object deleted, every seal.
-
-It knows what only the world can know (the state at this very moment), so it finds a broken rule when it
-is broken, and not only when somebody reads. Its rules are stated anew, not borrowed from the drivers.
-"""
+"""Checks the protocol's rules inside the simulated stores, at the moment of each change."""
 
 from __future__ import annotations
 
@@ -27,13 +23,18 @@ _ORDER = {State.OPEN: 0, State.CLOSED: 1, State.SEALED: 2}
 
 
 class Witness:
-    """See the module.
+    """Validates every manifest that is written, every object that is deleted and every seal.
+
+    It sees the true state at each moment, so it detects a violation when it happens and not only
+    when somebody reads. It states the rules independently instead of reusing the drivers' code.
 
     Attributes:
-        copies_of: synced blocks on each member that serves, and how many do not (kind quorum).
-        archive: by log id, the entries of every segment as it was closed, as views of readers.
-        unseen: ids of logs with a segment that is not in the archive: closed while its members were
-            down, and trimmed before they came back.
+        copies_of: for kind ``quorum``, returns the synced blocks on each replica that is serving,
+            and the number of replicas that are not.
+        archive: by log id, the entries of every segment as it was closed, in the form of readers'
+            views.
+        unseen: the ids of logs with a segment that is missing from the archive, because it was
+            closed while its replicas were down and trimmed before they returned.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The writing process: takes its log over, loads it from several tasks, again and again."""
+"""The simulated process that writes to a log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ PRODUCER = "p"
 
 
 class WriterRole(Role):
-    """See the module. ``slot``: lives of one slot follow each other and share a producer."""
+    """Repeatedly takes its log over and appends to it from several tasks.
+
+    Processes with the same ``slot`` succeed one another and share a producer.
+    """
 
     slot = 0
 

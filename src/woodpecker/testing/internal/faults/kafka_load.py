@@ -1,4 +1,4 @@
-"""Kafka's own clients on one channel: an idempotent producer, and a group whose member commits and comes back."""
+"""A workload of real Kafka clients for the fault runs."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ COMMIT_EVERY = 40
 
 
 class KafkaLoad:
-    """See the module.
+    """Runs an idempotent producer and a consumer group on one channel, and checks the result.
+
+    The group's only member commits offsets, and repeatedly leaves and rejoins.
 
     Args:
-        brokers: addresses of nodes, for Kafka's clients. addresses: of the service.
-        name: of the channel.
+        brokers: the nodes' addresses for Kafka clients.
+        addresses: the addresses of the streaming service.
+        name: the name of the channel.
     """
 
     def __init__(self, brokers: Sequence[str], addresses: Sequence[str], name: str) -> None:

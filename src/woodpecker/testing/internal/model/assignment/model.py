@@ -1,8 +1,9 @@
-"""One pchannel, two coordinators at once, two nodes: the machine of ``streaming/core/assignment.py`` at work.
+"""A model of ``streaming/core/assignment.py`` with one pchannel, two coordinators and two nodes.
 
-Decisions are made of what is true, or of less (a node unheard, a living one taken for gone), and written
-later, when it may be true no more. Writes are lost, land late or without an answer; what a node is told
-arrives at will, late, again or never. Time is left out: at any step nothing may be due, or everything.
+Both coordinators may act at once. A decision rests on the truth or on less than that (a node is not
+heard, or a live one is considered gone), and is written later, when it may be outdated. Writes may
+be lost, arrive late or get no response. Messages to a node may arrive late, repeatedly or never.
+Time is not modelled: at any step, no timeout may be due, or all of them.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ StepFunction = Callable[[PchannelRecord, Memory, View, Timing], tuple[Memory, Ac
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
-    """How big the world is, and how often it may be bad."""
+    """The size of the model and the number of faults of each kind that may happen."""
 
     elections: int = 2
     deaths: int = 1
@@ -72,7 +73,7 @@ class Setup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """Those in force; mutants replace some."""
+    """The rules in force. Mutants replace some of them."""
 
     step: StepFunction = assignment.step
     tells_early: bool = False  # nodes are told of what is about to be written
@@ -84,7 +85,7 @@ class Rules:
 
 
 class Node(NamedTuple):
-    """A node as it is. ``term``: of what it was last told to serve."""
+    """The true state of a node. ``term`` belongs to the last assignment that it received."""
 
     life: int = 1
     up: bool = True
@@ -93,7 +94,7 @@ class Node(NamedTuple):
 
 
 class Coordinator(NamedTuple):
-    """One coordinator. ``epoch`` 0: it does not lead, as far as it knows."""
+    """One coordinator. ``epoch`` is 0 if it does not believe that it leads."""
 
     epoch: int = 0
     record: PchannelRecord = START
@@ -103,7 +104,7 @@ class Coordinator(NamedTuple):
 
 
 class World(NamedTuple):
-    """All of it. ``owners``: of every term that was ever written, by term."""
+    """The complete state of the model. ``owners`` lists the owner of every term ever written."""
 
     record: PchannelRecord = START
     version: int = 0
@@ -126,7 +127,10 @@ Step = tuple[str, World]
 
 
 class AssignmentModel:
-    """See the module. ``setup``: how big; ``rules``: those in force."""
+    """Generates the moves of pchannel assignment for the model checker, and checks each state.
+
+    ``setup`` sets the size of the model, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = Rules()) -> None:
         self._setup = setup

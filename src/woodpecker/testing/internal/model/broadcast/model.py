@@ -1,7 +1,8 @@
-"""Two broadcasts that share a resource, two logs, two coordinators of which one may be of yesterday.
+"""A model of two broadcasts that share a resource, with two logs and two coordinators.
 
-Every step of ``streaming/core/broadcasts.py`` is a move of its own, in which a coordinator may be stopped for
-ever, or go on after another was elected. What was sent to a log arrives at will, late and again.
+Every step of ``streaming/core/broadcasts.py`` is a separate move. At any of them a coordinator may
+stop forever, or continue after another was elected. A request to a log may arrive at any later
+time, and more than once.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ TOMBSTONE = "tombstone"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
-    """How big the world is. ``is_zombie``: an old coordinator goes on until it finds out."""
+    """The size of the model. With ``is_zombie``, a replaced coordinator runs until it finds out."""
 
     elections: int = 2
     numbers: int = 3
@@ -34,7 +35,7 @@ class Setup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """Those in force; mutants replace some."""
+    """The rules in force. Mutants replace some of them."""
 
     fenced: Callable[[Counters, int], Counters] = broadcasts.fenced
     listed: Callable[[Counters, int], Counters] = broadcasts.listed
@@ -48,7 +49,7 @@ class Rules:
 
 
 class Task(NamedTuple):
-    """One broadcast under way. ``step``: what comes next."""
+    """One broadcast in progress. ``step`` is its next step."""
 
     key: str
     number: int = 0
@@ -56,7 +57,7 @@ class Task(NamedTuple):
 
 
 class Coordinator(NamedTuple):
-    """One coordinator; ``epoch`` 0: it does not lead. ``counters``: as it last saw them."""
+    """One coordinator. ``epoch`` is 0 if it does not lead, and ``counters`` are as last read."""
 
     epoch: int = 0
     is_ready: bool = False
@@ -66,14 +67,18 @@ class Coordinator(NamedTuple):
 
 
 class Log(NamedTuple):
-    """One log: ids in their order, and the floor it was told of."""
+    """One log: the broadcast ids that it holds, in order, and the floor that it was sent."""
 
     numbers: tuple[int, ...] = ()
     floor: int = 0
 
 
 class World(NamedTuple):
-    """All of it. ``records``: by id, from 1: "", "pending", "done" or TOMBSTONE, and the key."""
+    """The complete state of the model.
+
+    ``records`` holds a state and a key for each id, starting at id 1. The state is "", "pending",
+    "done" or TOMBSTONE.
+    """
 
     epoch: int = 0
     counters: Counters = Counters()
@@ -89,7 +94,10 @@ Step = tuple[str, World]
 
 
 class BroadcastModel:
-    """See the module. ``setup``: how big; ``rules``: those in force."""
+    """Generates the moves of broadcasts for the model checker, and checks each state.
+
+    ``setup`` sets the size of the model, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = Rules()) -> None:
         self._setup = setup

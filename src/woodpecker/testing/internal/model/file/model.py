@@ -1,8 +1,9 @@
-"""Kind ``file`` as a model: a writer that may be stopped, parked or dead, takers, sealing, power failure.
+"""A model of ``file`` mode, with a writer, takeovers, sealing and power failures.
 
-``core/file_rules.py`` gives the order of a write and the plan of a take-over. Around them: one file whose
-blocks may be in the page cache, in the cache of the drive, or on the disk; the two words of the side file;
-the lock; a manifest. All numbers count blocks: "written 2" means that blocks 0 and 1 are there.
+The writer may be stopped, parked or dead. ``core/file_rules.py`` supplies the order of a write and
+the plan of a takeover. The model adds the two words of the side file, the lock, a manifest, and one
+file whose blocks may be in the page cache, in the drive's cache or on the disk. All numbers count
+blocks: "written 2" means that blocks 0 and 1 are there.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ RETURN = ("file", "lock", "side file", "fence")  # what a parked writer looks at
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """Each rule that the model can be run without."""
+    """The rules in force. Each field lets a mutant replace or disable one."""
 
     first_step: Step = Step.WRITE
     after: Callable[..., Step] = file_rules.after
@@ -40,7 +41,7 @@ RULES = Rules()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
-    """How big the world is, and what may happen in it."""
+    """The size of the model and the faults that may happen in it."""
 
     blocks: int = 2
     takers: int = 1
@@ -61,14 +62,22 @@ class Setup:
 
 
 class Writer(NamedTuple):
-    """``step``: where it is in writing block ``acked``; or IDLE, PARKED, DEAD; or what it looks at."""
+    """The writer's state.
+
+    ``step`` is its progress in writing block ``acked``, or IDLE, PARKED or DEAD, or the check that
+    it is making.
+    """
 
     step: str = IDLE
     acked: int = 0
 
 
 class Taker(NamedTuple):
-    """``plan``: acts left; None before it has one. ``found``: blocks in its scan."""
+    """The state of a process that takes the log over.
+
+    ``plan`` holds its remaining actions, or None before it has a plan. ``found`` is the number of
+    blocks that its scan found.
+    """
 
     phase: str = IDLE  # idle, taken, acting, closing, done
     plan: tuple[Act, ...] | None = None
@@ -77,7 +86,7 @@ class Taker(NamedTuple):
 
 
 class World(NamedTuple):
-    """Everything. ``written`` >= ``on_drive`` >= ``durable``."""
+    """The complete state of the model, in which ``written`` >= ``on_drive`` >= ``durable``."""
 
     takers: tuple[Taker, ...]
     writer: Writer = Writer()
@@ -103,7 +112,10 @@ class World(NamedTuple):
 
 
 class FileModel:
-    """See the module. ``setup``: how big; ``rules``: those in force."""
+    """Generates the moves of ``file`` mode for the model checker, and checks each state.
+
+    ``setup`` sets the size of the model, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
         self._setup = setup

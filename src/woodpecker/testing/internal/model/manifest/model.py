@@ -1,9 +1,10 @@
-"""The manifest as a model: openers, writers, sealers, trimmers, deleters at once, each CAS lost or late.
+"""A model of the manifest under concurrent openers, writers, sealers, trimmers and deleters.
 
-``core/transitions.py`` decides what becomes of the record; ``took_effect`` what became of a CAS whose answer
-was lost. Around them: the record with its version, CASes that arrive late, the loop of
-``metadata/catalog.py``, and a storage of segments that can be fenced at once (how the kinds do that is for
-their own models). Each block holds one entry and is acknowledged when it is stored.
+Any CAS may be lost or arrive late. ``core/transitions.py`` decides how the record changes, and
+``took_effect`` decides the outcome of a CAS whose response was lost. The model adds the versioned
+record, the retry loop of ``metadata/catalog.py``, and a segment store that can be fenced
+atomically. How each mode fences is left to its own model. Each block holds one entry and is
+acknowledged when it is stored.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ ENDED = "ended"
 
 
 class ManifestModel:
-    """See the module. ``setup``: who takes part; ``rules``: those in force."""
+    """Generates the changes of a manifest for the model checker, and checks each state.
+
+    ``setup`` says who takes part, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
         self._setup = setup

@@ -1,8 +1,8 @@
-"""Kind ``object`` as a model: a writer with several creates under way, takers, sealing, collection.
+"""A model of ``object`` mode: a writer with concurrent creates, takeovers, sealing and cleanup.
 
-The functions of ``core/object_append.py`` and ``core/fence_walk.py`` run here; the world around them is a
-row of keys, creates that land late, twice or never, and a manifest. A writer that is stopped for ever is
-one that makes no move, while everything else goes on.
+It runs the real functions of ``core/object_append.py`` and ``core/fence_walk.py``. The model adds a
+row of keys, a manifest, and creates that take effect late, twice or never. A writer that is stopped
+forever simply makes no move while everything else continues.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ Step = tuple[str, World]  # a move in words, and the world after it
 
 
 class ObjectModel:
-    """See the module. ``setup``: how big; ``rules``: those in force."""
+    """Generates the moves of ``object`` mode for the model checker, and checks each state.
+
+    ``setup`` sets the size of the model, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
         self._setup = setup

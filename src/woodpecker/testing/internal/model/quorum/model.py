@@ -1,13 +1,11 @@
-"""Kind ``quorum`` as a model: one segment, its N members, its writer, takers-over, sealing, readers.
+"""A model of ``quorum`` mode: one segment with N replicas, a writer, takeovers, sealing, readers.
 
-The rules are the real functions (``rules.py``); here is the world around them. What was sent once
-may arrive at any later time, again and again, or never: blocks and the LAC of the writer, its
-acknowledgements, fences, repairs, the CAS of a live close. A process that is slow, stopped or dead is
-one that makes no move. A reply that says what stays true (a vote, FENCED, GONE) is taken when the
-asker hears it. Only one taker can be the owner, but those that were overtaken go on.
-
-A state is a tuple of small numbers: the world without the members, then one number for each member
-(its node, and what others know of it). Members are interchangeable: their numbers are sorted.
+The rules are the real functions (``rules.py``), and this file models their environment. Anything
+sent once may arrive at any later time, repeatedly or never: the writer's blocks and LAC,
+acknowledgements, fences, repairs and the CAS of a live close. A slow, stopped or dead process
+simply makes no move. A response that stays true (a vote, FENCED, GONE) is evaluated when the
+requester receives it. Only one takeover can own the log, but those that were overtaken keep
+running.
 """
 
 from __future__ import annotations
@@ -44,7 +42,14 @@ Move = tuple[object, ...]
 
 
 class QuorumModel:
-    """See the module. ``setup``: how big; ``rules``: those in force."""
+    """Generates the moves of ``quorum`` mode for the model checker, and checks each state.
+
+    A state is a tuple of small numbers. The first stands for the world without the replicas. Each
+    of the others stands for one replica: its node and what others know of it. Replicas are
+    interchangeable, so their numbers are sorted.
+
+    ``setup`` sets the size of the model, and ``rules`` are the rules in force.
+    """
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
         assert setup.damages < setup.acks, "more damage than the protocol promises to survive"

@@ -1,4 +1,4 @@
-"""Moves of the writer in the quorum model: it submits, hears members, asks the manifest, closes."""
+"""The writer's part of the quorum model."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ LOST = (Verdict.FOREIGN, Verdict.RETIRED)
 
 
 class Link(NamedTuple):
-    """A member as the writer may hear it. ``verdicts``: to each block, were it sent now."""
+    """What the writer may hear from one replica.
+
+    ``verdicts`` holds the replica's response to each block if that block were sent now.
+    """
 
     told: int
     acked: int
@@ -45,7 +48,7 @@ Step = tuple[tuple[object, ...], World, tuple[Change, ...]]
 
 
 class WriterMoves:
-    """See the module."""
+    """Generates the writer's moves: submit, hear from a replica, read the manifest and close."""
 
     def __init__(self, setup: Setup, rules: Rules, manifests: Manifests, nodes: Nodes) -> None:
         self._setup = setup
