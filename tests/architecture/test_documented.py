@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 
 import pytest
 from tests.architecture.source import Module, modules
@@ -61,6 +62,11 @@ def test_every_core_module_and_its_public_classes_are_documented() -> None:
     core = [module for module in modules() if module.name.startswith(CORES)]
     assert core
     assert not [missing for module in core for missing in _undocumented(module, methods=False)]
+
+
+def test_no_docstring_only_points_elsewhere() -> None:
+    pointing = re.compile(r"See the (module|class)\b|\*\*P\*\*")
+    assert not [module.shown for module in modules() if pointing.search(module.text)]
 
 
 def test_every_public_name_is_documented() -> None:

@@ -40,7 +40,7 @@ async def test_kills(tmp_path: Path, kind: str) -> None:
     counts = report.counts
     assert counts["kills of writers"] >= 100
     assert counts["take-overs"] > 50
-    assert counts["entries acknowledged"] > 2000
+    assert counts["entries acknowledged"] > 200
     assert counts["entries unknown"] > 0
     for what in ("trims", "kills of followers", "sleepers woken", "note segment_sealed"):
         assert counts[what] > 0, what

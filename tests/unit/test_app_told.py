@@ -16,7 +16,7 @@ from woodpecker.storage.url import parse_store_url
 
 async def test_a_bucket_that_is_away_for_a_moment_may_be_asked_again() -> None:
     runtime = SystemRuntime()
-    wishes = client._Wishes(
+    wishes = client._ConnectOptions(
         metadata=None,
         buffer=None,
         read_only=True,

@@ -109,7 +109,7 @@ def connect(
         tls_key=tls_key,
         zone=zone,
     )
-    wishes = _Wishes(
+    wishes = _ConnectOptions(
         metadata=metadata,
         buffer=None if buffer is None else _local_directory(buffer, "buffer", "open segments"),
         read_only=read_only,
@@ -121,7 +121,7 @@ def connect(
     text = as_url(url)
     if text.startswith(access_module.SCHEME):
         nodes = access_module.nodes_of(text)
-        by_hello = _ByHello(wishes, Cluster(access, wishes.runtime, nodes))
+        by_hello = _SeedNodeOpener(wishes, Cluster(access, wishes.runtime, nodes))
         return Client(by_hello.open, by_hello.close, background=background)
     settings = parse_store_url(text, **options)
     parts = _Parts(settings, wishes, Cluster(access, wishes.runtime))
@@ -141,7 +141,7 @@ def open_objects(url: str | os.PathLike[str], **options: OptionValue) -> ObjectS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Wishes:
+class _ConnectOptions:
     """The arguments of ``connect`` other than the URL and the credentials."""
 
     metadata: str | None
@@ -153,10 +153,10 @@ class _Wishes:
     options: Mapping[str, OptionValue]
 
 
-class _ByHello:
+class _SeedNodeOpener:
     """Opens a ``wp://`` client, which first asks a LogStore node where the store is."""
 
-    def __init__(self, wishes: _Wishes, cluster: Cluster) -> None:
+    def __init__(self, wishes: _ConnectOptions, cluster: Cluster) -> None:
         self._wishes = wishes
         self._cluster = cluster
         self._parts: _Parts | None = None
@@ -188,7 +188,7 @@ class _Parts:
     def __init__(
         self,
         settings: StoreSettings,
-        wishes: _Wishes,
+        wishes: _ConnectOptions,
         cluster: Cluster,
         *,
         store_id: str | None = None,

@@ -97,7 +97,7 @@ class GroupCommitter:
 
     @shut.setter
     def shut(self, refusal: WoodpeckerError) -> None:
-        self.queue.close_quick_way()
+        self.queue.close_fast_path()
         self._shut = refusal
 
     def roll(self) -> None:
@@ -111,7 +111,7 @@ class GroupCommitter:
         Raises: NotWritten, Overloaded: the segment's store has no space for it.
         """
         queue, size = self.queue, len(payload)
-        if self._shut is not None or queue.has_line or queue.drafts:
+        if self._shut is not None or queue.has_waiters or queue.drafts:
             return False
         self.reserve(size)
         return queue.begin_plain(size) and queue.put_plain(payload, future)
@@ -250,7 +250,7 @@ class GroupCommitter:
         if self.env.observer is not SILENT:
             self._observe(sent)
             self._show_levels()
-        if self.queue.has_line:
+        if self.queue.has_waiters:
             self.room.let_in()
         if self._drained is not None and not self._in_flight:
             self._wake_drained()
@@ -433,7 +433,7 @@ class GroupCommitter:
     def _take_options(self) -> None:
         """Apply the log's current options, which take effect at the start of a segment."""
         options, queue = self.chain.options, self.queue
-        queue.close_quick_way()
+        queue.close_fast_path()
         queue.cut_bytes = self.chain.cut_bytes
         queue.max_bytes = options.queue_max_bytes
         self.sessions.limit = options.max_producers

@@ -86,7 +86,7 @@ class Queue:
         now_us: Callable[[], int],
         now_ms: Callable[[], float],
     ) -> None:
-        self.has_line = False  # appends are waiting for space and must not be overtaken
+        self.has_waiters = False  # appends are waiting for space and must not be overtaken
         self._next_seq = next_seq
         # The newest timestamp assigned so far. The policy validates the next one against it.
         self.last_timestamp_us = last_timestamp_us
@@ -133,7 +133,7 @@ class Queue:
         size = payload_bytes + ENTRY_OVERHEAD_BYTES
         if (
             self.drafts
-            or self.has_line
+            or self.has_waiters
             or self.policy not in _WITHOUT_STAMPS
             or size > min(self.cut_bytes, self.max_bytes - self._bytes)
         ):
@@ -158,7 +158,7 @@ class Queue:
         self._next_seq += count
         self._bytes += used
 
-    def close_quick_way(self) -> None:
+    def close_fast_path(self) -> None:
         """Close the fast path, so that each entry gets the full checks again."""
         if self._left != self._granted:
             self.settle()
@@ -172,7 +172,7 @@ class Queue:
         draft = self._filling
         if draft is None or draft.headers is not None or draft.timestamps is not None:
             return
-        if self.has_line or self.policy not in _WITHOUT_STAMPS:
+        if self.has_waiters or self.policy not in _WITHOUT_STAMPS:
             return
         left = min(
             self.max_bytes - self._bytes,
@@ -224,7 +224,7 @@ class Queue:
             Overloaded: the queue is full. Nothing was queued.
             InvalidRequest: the policy rejects a timestamp. Nothing was queued.
         """
-        self.close_quick_way()
+        self.close_fast_path()
         size = cost_of(payload_bytes, len(payloads), headers)
         self.check_room(size)
         stamps = self._stamps(len(payloads), timestamps)
@@ -247,7 +247,7 @@ class Queue:
 
     def put_control(self, control: Control, future: asyncio.Future[Result]) -> None:
         """Add a control record. It starts a new block, as it applies before its block's entries."""
-        self.close_quick_way()
+        self.close_fast_path()
         draft = self._draft_for(self.cut_bytes, is_stamped=False)
         draft.controls.append(control)
         draft.attach(future, self._next_seq)
@@ -326,7 +326,7 @@ class Queue:
         """Remove and return the first draft, which becomes the next block."""
         draft = self.drafts.popleft()
         if draft is self._filling:
-            self.close_quick_way()
+            self.close_fast_path()
             self._filling = None
         return draft
 
@@ -342,7 +342,7 @@ class Queue:
         """Fail all drafts that were never sent to a store. Their seqs will be assigned again."""
         if not self.drafts:
             return
-        self.close_quick_way()
+        self.close_fast_path()
         self._next_seq = self.drafts[0].base_seq
         self.last_timestamp_us = self.drafts[0].before_us
         self._filling = None

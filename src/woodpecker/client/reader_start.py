@@ -100,7 +100,7 @@ class _Finder:
             try:
                 return await self._env.catalog.read(self._name, log_id=self._log_id)
             except Unavailable as error:
-                await self._retries.bear(error)
+                await self._retries.back_off(error)
 
     async def tail(self) -> int:
         while True:
@@ -108,7 +108,7 @@ class _Finder:
             try:
                 return await self._visible_end(manifest)
             except (NotFound, Unavailable) as error:
-                await self._retries.bear(error)
+                await self._retries.back_off(error)
 
     async def resolve(self, spot: Spot, tail_seq: int | None = None) -> int:
         match spot:
@@ -143,7 +143,7 @@ class _Finder:
             try:
                 found = await self._search(manifest, timestamp_us)
             except (NotFound, Unavailable) as error:
-                await self._retries.bear(error)
+                await self._retries.back_off(error)
                 continue
             return max(found, manifest.trim_point)
 

@@ -89,7 +89,7 @@ class Walk:
                 except NotFound as error:
                     await self._bear_loss(manifest, error)
                 except Unavailable as error:
-                    await self._retries.bear(error)
+                    await self._retries.back_off(error)
         finally:
             self._env.levels.put(self, Gauge.OPEN_READERS, 0)
             await self._wait.close()
@@ -112,7 +112,7 @@ class Walk:
         try:
             manifest, version = await self._env.catalog.look(self._name, log_id=self._log_id)
         except Unavailable as error:
-            await self._retries.bear(error)
+            await self._retries.back_off(error)
             return None
         if version != self._version:
             self._lost = 0
@@ -234,7 +234,7 @@ class Walk:
         elif self._lost > MAX_LOST:
             raise Corrupt(f"{error}; the metadata still names it", where=self._name) from error
         else:
-            await self._retries.bear(error)
+            await self._retries.back_off(error)
 
     async def _source(self, manifest: Manifest, segment: Segment) -> BlockSource:
         if self._opened is not None and self._opened[0] == segment:

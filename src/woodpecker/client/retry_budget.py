@@ -39,7 +39,7 @@ class RetryBudget:
         self._since_ms = None
         self._backoff.failures = 0
 
-    async def bear(self, error: WoodpeckerError) -> None:
+    async def back_off(self, error: WoodpeckerError) -> None:
         """Back off after ``error``. Raises: ``error``, once the budget is used up."""
         now_ms = self._runtime.monotonic_ms()
         if self._since_ms is None:

@@ -40,8 +40,8 @@ class RoomLine:
         """Wait for room; the caller puts its entry in before it awaits anything else."""
         ticket = _Ticket(cost_bytes)
         self._line.append(ticket)
-        self._queue.close_quick_way()
-        self._queue.has_line = True
+        self._queue.close_fast_path()
+        self._queue.has_waiters = True
         self.let_in()
         try:
             await ticket.turn
@@ -60,7 +60,7 @@ class RoomLine:
             ticket.is_holding = False
             self._entering -= 1
             self._queue.hold(-ticket.cost_bytes)
-        self._queue.has_line = self.is_crowded
+        self._queue.has_waiters = self.is_crowded
 
     def let_in(self) -> None:
         """Let in as many as there is room for."""

@@ -55,14 +55,14 @@ def salt_of(key: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RequestSignature:
+class SigningKey:
     """The user name and salted key with which requests are signed."""
 
     user: str = ""
     salted: bytes = field(repr=False)
 
 
-def user_pass(credential: str) -> RequestSignature:
+def user_pass(credential: str) -> SigningKey:
     """Derive the signing key from ``USER:KEY``, as printed by ``woodpecker user add``.
 
     This takes about a millisecond. Raises: InvalidRequest.
@@ -70,18 +70,18 @@ def user_pass(credential: str) -> RequestSignature:
     user, colon, key = credential.strip().rpartition(":")
     if not colon or not user:
         raise InvalidRequest("a key is given with its user, as USER:KEY")
-    return RequestSignature(user=user, salted=salted(key.encode(), salt_of(key), _HASH))
+    return SigningKey(user=user, salted=salted(key.encode(), salt_of(key), _HASH))
 
 
-def member_pass(secret: bytes) -> RequestSignature:
+def member_pass(secret: bytes) -> SigningKey:
     """Derive a cluster member's signing key from the cluster's secret."""
-    return RequestSignature(salted=hmac.digest(secret, b"woodpecker member", _HASH))
+    return SigningKey(salted=hmac.digest(secret, b"woodpecker member", _HASH))
 
 
 # ------------------------------------------------------------------------------------------ headers
 
 
-def header(passes: Sequence[RequestSignature], path: str, now_ms: int) -> str:
+def header(passes: Sequence[SigningKey], path: str, now_ms: int) -> str:
     """Build the header for one call. All ``passes`` must belong to the same user."""
     user = passes[0].user
     text = _text(user, now_ms, path)
@@ -130,7 +130,7 @@ def read(value: str, path: str) -> Shown:
     return Shown(user=user, at_ms=int(at), text=_text(user, int(at), path), proofs=proofs)
 
 
-def stored_pass(given: RequestSignature) -> StoredKey:
+def stored_pass(given: SigningKey) -> StoredKey:
     """Return the stored key with which a server verifies proofs made with ``given``."""
     return stored_of(given.salted, _HASH)
 
@@ -139,7 +139,7 @@ def _text(user: str, at_ms: int, path: str) -> bytes:
     return f"woodpecker call/{user}/{at_ms}/{path}".encode()
 
 
-def _proof(given: RequestSignature, text: bytes) -> bytes:
+def _proof(given: SigningKey, text: bytes) -> bytes:
     client = hmac.digest(given.salted, b"Client Key", _HASH)
     signature = hmac.digest(sha256(client).digest(), text, _HASH)
     return bytes(a ^ b for a, b in zip(client, signature, strict=True))

@@ -138,7 +138,7 @@ class RunningGroup:
         for effect in effects:
             match effect:
                 case Record(generation=generation):
-                    await self._surely(functools.partial(self.log.record, self.name, generation))
+                    await self._retry(functools.partial(self.log.record, self.name, generation))
                 case Reply(call=call, answer=answer):
                     await self._reply(call, answer)
 
@@ -149,12 +149,12 @@ class RunningGroup:
             _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
         if error in UNPROVEN:
             # A replaced leader does not know which members its successor has admitted (C7).
-            await self._surely(self.log.prove)
+            await self._retry(self.log.prove)
         future = self._calls.get(call)
         if future is not None and not future.done():
             future.set_result(answer)
 
-    async def _surely(self, act: Callable[[], Awaitable[None]]) -> None:
+    async def _retry(self, act: Callable[[], Awaitable[None]]) -> None:
         """Retry ``act`` until it succeeds. Raise Refused for errors that a retry cannot fix."""
         backoff = Backoff(self._runtime)
         while True:

@@ -99,7 +99,7 @@ class KafkaServer:
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
         self._context = context
-        self._unwatch = context.authorizer.watch(self._look_again)
+        self._unwatch = context.authorizer.watch(self._recheck_permissions)
         for server in self._servers:
             await server.start_serving()
 
@@ -112,7 +112,7 @@ class KafkaServer:
         context = replace(self._context, session=session)
         return functools.partial(answer, replace(context, topics=SeenTopics(context)))
 
-    def _look_again(self) -> None:
+    def _recheck_permissions(self) -> None:
         """Close the connections whose login may no longer be valid.
 
         Clients that still have access simply reconnect and log in again.

@@ -72,7 +72,7 @@ class _Since:
     since_ms: float
 
 
-class NodeKeeper:
+class NodeMaintenance:
     """Implements ``Maintenance``. Start and stop it once each, on one event loop.
 
     It does two kinds of work, each with a bounded number of tasks however many logs there are. A

@@ -95,7 +95,7 @@ class Model:
             self.next_seq = first
             self.waiting = [pair for pair in self.waiting if not pair[0].done()]
         elif what == "shut":
-            queue.close_quick_way()
+            queue.close_fast_path()
             assert not queue.put_plain(b"", self.loop.create_future())
 
 
@@ -131,11 +131,11 @@ def test_nobody_takes_the_quick_way_past_a_line():
     loop = asyncio.new_event_loop()
     model = Model(loop)
     model.put("plain", [10])
-    model.queue.close_quick_way()
-    model.queue.has_line = True
+    model.queue.close_fast_path()
+    model.queue.has_waiters = True
     model.put("many", [10])
     assert not model.queue.put_plain(b"", loop.create_future())
-    model.queue.has_line = False
+    model.queue.has_waiters = False
     model.put("many", [10])
     assert model.queue.put_plain(b"", loop.create_future())
     loop.close()

@@ -18,7 +18,7 @@ from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Options
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.logstore.maintenance import NodeKeeper
+from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.metadata.catalog import Catalog
@@ -76,7 +76,7 @@ class Process:
     objects: Faults
     parts: AsyncExitStack = field(default_factory=AsyncExitStack)
     node: Node | None = None
-    keeper: NodeKeeper | None = None
+    keeper: NodeMaintenance | None = None
     session: NodeSession | None = None
     lost: list[str] = field(default_factory=list)
 
@@ -126,8 +126,8 @@ class Fleet:
             process.env.catalog.store,
             self.runtime,
             name,
-            report=lambda: NodeKeeper.report(keeper),
-            on_state=lambda state: NodeKeeper.on_state(keeper, state),
+            report=lambda: NodeMaintenance.report(keeper),
+            on_state=lambda state: NodeMaintenance.on_state(keeper, state),
             on_lost=process.lost.append,
         )
         seen = await self.records.load(name)
@@ -137,7 +137,7 @@ class Fleet:
             settings=settings,
             boot_seen=None if seen is None else seen.record.boot,
         )
-        keeper = process.keeper = NodeKeeper(process.env, node, process.directory)
+        keeper = process.keeper = NodeMaintenance(process.env, node, process.directory)
         node.attach(keeper)
         process.parts.push_async_callback(node.close)
         process.parts.push_async_callback(keeper.stop)

@@ -20,7 +20,7 @@ from woodpecker.core.manifest import Ensemble, Manifest, Member, Options, Place,
 from woodpecker.core.replica import Identity
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.logstore.base import HeldSegment, Unsealed
-from woodpecker.logstore.maintenance import NodeKeeper
+from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.observability.base import SILENT
@@ -165,7 +165,7 @@ class Cell:
         self.nodes = {
             node: FakeNode(Identity(node=node, incarnation=f"of-{node}")) for node in NODES
         }
-        self.keepers: dict[str, NodeKeeper] = {}
+        self.keepers: dict[str, NodeMaintenance] = {}
         self.is_deaf = False  # nobody is told anything
         self.abandoned: list[LogWriter] = []
 
@@ -185,7 +185,7 @@ class Cell:
     def start(self, *nodes: str) -> None:
         for node in nodes or NODES:
             env = self.environment(self.metadata, self.objects)
-            self.keepers[node] = NodeKeeper(env, self.nodes[node], self.directory)
+            self.keepers[node] = NodeMaintenance(env, self.nodes[node], self.directory)
             self.keepers[node].start()
 
     def tell(self, name: str) -> None:

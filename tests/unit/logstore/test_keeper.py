@@ -31,7 +31,7 @@ from woodpecker.logstore.maintenance import (
     OUTAGE_LIMIT_MS,
     RETRY_LIMIT_MS,
     SWEEP_MS,
-    NodeKeeper,
+    NodeMaintenance,
     _Job,
 )
 from woodpecker.metadata.catalog import Catalog
@@ -139,7 +139,7 @@ async def test_a_keeper_told_while_it_looks_waits_for_that_look_and_looks_once_m
         cell.start("n1")
         await cell.log(segments=0)
         await cell.settle()
-        read, wait = Catalog.load, NodeKeeper._wait
+        read, wait = Catalog.load, NodeMaintenance._wait
         turns: list[float] = []
         looks = 0
 
@@ -149,12 +149,12 @@ async def test_a_keeper_told_while_it_looks_waits_for_that_look_and_looks_once_m
             await asyncio.sleep(4)
             return await read(self, name)
 
-        async def counted(self: NodeKeeper, now_ms: float) -> None:
+        async def counted(self: NodeMaintenance, now_ms: float) -> None:
             turns.append(now_ms)
             await wait(self, now_ms)
 
         monkeypatch.setattr(Catalog, "load", slow)
-        monkeypatch.setattr(NodeKeeper, "_wait", counted)
+        monkeypatch.setattr(NodeMaintenance, "_wait", counted)
         for _ in range(3):
             cell.tell("orders")
             await cell.settle(500)

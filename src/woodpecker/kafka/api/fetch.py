@@ -47,7 +47,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     Fetch sessions are not supported, which the response says with session id 0.
     """
     asked = [_Asked(topic.topic, one) for topic in request.topics for one in topic.partitions]
-    look = _Look(context, request, asked)
+    look = _FetchPoll(context, request, asked)
     try:
         await look.run()
     finally:
@@ -63,7 +63,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     )
 
 
-class _Look:
+class _FetchPoll:
     """Polls the partitions of a Fetch until it has enough data, an error, or no time left."""
 
     def __init__(self, context: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
@@ -133,13 +133,13 @@ class _Look:
             return
         for one in self._asked:
             if one.partition is not None:
-                self._watches.append(one.partition.watch(self._bell_of(one)))
+                self._watches.append(one.partition.watch(self._notifier_for(one)))
         # Records that arrived between the read and the watch triggered no notification.
         for one in self._asked:
             if one.partition and one.found and one.partition.end > one.found.end:
-                self._bell_of(one)()
+                self._notifier_for(one)()
 
-    def _bell_of(self, one: _Asked) -> Callable[[], None]:
+    def _notifier_for(self, one: _Asked) -> Callable[[], None]:
         def ring() -> None:
             one.is_due = True
             self._more.set()

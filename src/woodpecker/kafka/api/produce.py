@@ -56,7 +56,7 @@ INT32_MAX = 0x7FFFFFFF
 THROTTLE_STEP_MS = 1_000
 
 
-class _Begun(Struct):
+class _PendingBatch(Struct):
     """Tracks one batch of a request, which is either in flight or already refused."""
 
     topic: str
@@ -75,7 +75,7 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
     begun = []
     for topic in request.topic_data:
         for partition in topic.partition_data:
-            one = _Begun(topic.name, partition.index)
+            one = _PendingBatch(topic.name, partition.index)
             begun.append(one)
             if request.acks not in (0, *DURABLE):
                 one.error = Error.INVALID_REQUIRED_ACKS
@@ -115,13 +115,13 @@ async def _wait_for_quotas(context: RequestContext, partitions: list[Partition])
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
-async def _begin(context: RequestContext, one: _Begun, sent: ProducePartition) -> None:
+async def _begin(context: RequestContext, one: _PendingBatch, sent: ProducePartition) -> None:
     try:
         data = sent.records or b""
         head = check(memoryview(data))
         partition = await _open(context, one, head)
         rules, newest_ms = partition.rules, head.newest_ms
-        _obey(context, rules, data)
+        _validate_topic_rules(context, rules, data)
         if rules.has_append_time:
             one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
             data = with_append_time(data, newest_ms)
@@ -140,7 +140,7 @@ async def _begin(context: RequestContext, one: _Begun, sent: ProducePartition) -
         one.error, one.message = error.reason, error.message
 
 
-def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
+def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: bytes) -> None:
     """Raise BadBatch or Refused if a setting of the topic forbids this batch."""
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
@@ -157,7 +157,7 @@ def _obey(context: RequestContext, rules: BatchRules, data: bytes) -> None:
         raise Refused(Error.INVALID_TIMESTAMP, text)
 
 
-async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partition:
+async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) -> Partition:
     """Open the batch's partition for writing.
 
     If an earlier batch of the producer was refused because the partition was not served here yet,
@@ -189,7 +189,7 @@ async def _open(context: RequestContext, one: _Begun, head: BatchHead) -> Partit
 
 
 def _finish(
-    context: RequestContext, acks: int, begun: list[_Begun], throttle_ms: int
+    context: RequestContext, acks: int, begun: list[_PendingBatch], throttle_ms: int
 ) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
@@ -209,7 +209,7 @@ def _finish(
     return ProduceResponse(responses=responses, throttle_time_ms=throttle_ms)
 
 
-def _finish_one(one: _Begun) -> ProducePartitionResponse:
+def _finish_one(one: _PendingBatch) -> ProducePartitionResponse:
     if one.offset is not None:
         try:
             return ProducePartitionResponse(

@@ -8,13 +8,13 @@ from collections import deque
 from msgspec import Struct
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
-from woodpecker.kafka.backend.refusals import FOR_THE_MOMENT, refused
+from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records
-from woodpecker.streaming.core.kafka_admission import Again, judge_records
+from woodpecker.streaming.core.kafka_admission import Again, validate_records
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
@@ -94,7 +94,7 @@ class BatchAppender:
         if leader.refusal is not None:
             self._refuse(sent, leader.refusal)
             return
-        judged = judge_records(
+        judged = validate_records(
             sequencer.fold,
             sent.vcid,
             sent.records,
@@ -182,7 +182,7 @@ class BatchAppender:
     def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
         """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
         records, held = sent.records, sent.connection.refused
-        if records.producer < 0 or refused(refusal).reason not in FOR_THE_MOMENT:
+        if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
             return
         key = sent.vcid, records.producer
         if key not in held or held[key][0] < records.epoch:

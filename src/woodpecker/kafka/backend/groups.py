@@ -101,7 +101,7 @@ class LedGroupLog:
         while True:
             await self.leader.runtime.sleep_ms(LOOK_AT_OWNER_MS)
             if any(one.generation and one.generation.members for one in self.groups.values()):
-                self.leader.look_now_and_then()
+                self.leader.check_ownership_if_stale()
             if self.leader.runtime.monotonic_ms() >= expire_ms:
                 expire_ms += EXPIRE_MS
                 await self._expire()

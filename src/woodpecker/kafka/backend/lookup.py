@@ -70,7 +70,7 @@ class LedPartitions:
             if len(self._known) >= MOST_KNOWN:
                 self._known.clear()
             self._known[topic, index] = known
-            partition = self._find(known) or await self._made(known)
+            partition = self._find(known) or await self._open_partition(known)
             await self._configure(partition, topic, self._led[known.pchannel])
             return partition
         except refusals.Refused as error:
@@ -128,7 +128,7 @@ class LedPartitions:
             raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
         return record
 
-    async def _made(self, known: _Known) -> LedPartition:
+    async def _open_partition(self, known: _Known) -> LedPartition:
         """Open the partition under the current leader of its pchannel.
 
         Raises:

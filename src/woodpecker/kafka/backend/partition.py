@@ -45,16 +45,16 @@ class LedPartition:
     """
 
     def __init__(
-        self, leader: PchannelLeader, vcid: int, producing: BatchAppender, epoch_base: int
+        self, leader: PchannelLeader, vcid: int, appender: BatchAppender, epoch_base: int
     ) -> None:
         self.vcid = vcid
         self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
         self._leader = leader
         self._view = View(leader, vcid)
-        self._producing = producing
-        self._fetching = BatchFetcher(leader, self._view, epoch_base)
-        self._places = OffsetLocator(leader, vcid, self._fetching)
+        self._appender = appender
+        self._fetcher = BatchFetcher(leader, self._view, epoch_base)
+        self._locator = OffsetLocator(leader, vcid, self._fetcher)
         self._configured = -1
 
     @property
@@ -67,7 +67,7 @@ class LedPartition:
         if announced >= self._configured:
             self._configured = announced
             self.rules = batch_rules(active_settings(topic.attributes))
-            self._places.ignores_age = is_compact_only(topic.attributes)
+            self._locator.ignores_age = is_compact_only(topic.attributes)
 
     @property
     def end(self) -> int:
@@ -78,7 +78,7 @@ class LedPartition:
         """Append a batch. The future resolves to its base offset once it is durable."""
         # An append time is this node's own, but its wall clock may be ahead of its ticks.
         ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
-        return self._producing.put(self.vcid, batch, connection, ahead_max_ms)
+        return self._appender.put(self.vcid, batch, connection, ahead_max_ms)
 
     def throttle_ms(self) -> int:
         """Return how long the next batch must wait because of quotas."""
@@ -96,18 +96,18 @@ class LedPartition:
         """Return batches, starting with the one that holds ``offset``. Raises: Refused."""
         self._check()
         try:
-            start = await self._places.start(offset)
+            start = await self._locator.start(offset)
             if not start <= offset <= self._view.end:
                 await self._prove()
                 if not start <= offset <= self._view.end:
                     text = f"offset {offset} is not in {start} to {self._view.end}"
                     raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
             found = Found(next=offset, max_bytes=max_bytes)
-            if not await self._fetching.at_tail(found) and not found.batches:
+            if not await self._fetcher.at_tail(found) and not found.batches:
                 await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms)
             self._leader.counts.delivered(sum(batch.count for batch in found.batches))
             if not found.batches:
-                self._leader.look_now_and_then()
+                self._leader.check_ownership_if_stale()
         except OutOfRange as error:
             raise refused(self._leader.trimmed(-1, error)) from error
         except refusals.Refused as error:
@@ -117,14 +117,14 @@ class LedPartition:
         return Fetched(batches=found.batches, start=start, end=self._view.end)
 
     async def _from_log(self, found: Found, until_ms: float) -> None:
-        place = await self._places.of_offset(found.next)
+        place = await self._locator.of_offset(found.next)
         place = max(place, self._view.place_of(found.next))
-        place = await self._fetching.from_log(found, place, until_ms)
+        place = await self._fetcher.from_log(found, place, until_ms)
         self._view.remember(found.next, place)
 
     async def start_offset(self) -> int:
         """Return the first retained offset. Raises: Refused."""
-        return await self._asked(self._places.start)
+        return await self._as_leader(self._locator.start)
 
     async def end_offset(self) -> int:
         """Return the high watermark after a proof of ownership (C30). Raises: Refused."""
@@ -135,15 +135,15 @@ class LedPartition:
 
     async def find_time(self, time_ms: int) -> TimedOffset | None:
         """Return the first record with that create time or a later one. Raises: Refused."""
-        return await self._asked(lambda: self._find_time(time_ms))
+        return await self._as_leader(lambda: self._find_time(time_ms))
 
     async def delete_records(self, before: int) -> int:
         """Hide the records below ``before`` and return the new log start. Raises: Refused."""
-        return await self._asked(lambda: self._delete_records(before))
+        return await self._as_leader(lambda: self._delete_records(before))
 
     # --- internals ---
 
-    async def _asked(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _as_leader(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work`` if this node still leads, and translate its errors into Refused."""
         self._check()
         try:
@@ -155,15 +155,15 @@ class LedPartition:
 
     async def _find_time(self, time_ms: int) -> TimedOffset | None:
         end = self._view.end
-        found = Found(next=await self._places.start(), max_bytes=1)
-        place = await self._places.of_time(time_ms)
+        found = Found(next=await self._locator.start(), max_bytes=1)
+        place = await self._locator.of_time(time_ms)
         while found.next < end:
             found.batches.clear()
-            place = await self._fetching.from_log(found, place, UNBOUNDED_MS)
+            place = await self._fetcher.from_log(found, place, UNBOUNDED_MS)
             for batch in found.batches:
                 for delta, created_ms in _times_in(batch):
                     offset = batch.base_offset + delta
-                    if created_ms >= time_ms and offset >= await self._places.start():
+                    if created_ms >= time_ms and offset >= await self._locator.start():
                         return TimedOffset(
                             offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
                         )
@@ -179,12 +179,12 @@ class LedPartition:
         before = end if before == -1 else before
         if not 0 <= before <= end:
             raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
-        if before <= await self._places.start():
-            return await self._places.start()
-        seq = await self._places.seq_of(before)
+        if before <= await self._locator.start():
+            return await self._locator.start()
+        seq = await self._locator.seq_of(before)
         meta = self._leader.sequencer.write_control(Cut(before=seq, offset=before), vcid=self.vcid)
         await self._leader.written(meta)
-        return await self._places.start()
+        return await self._locator.start()
 
     def _check(self) -> None:
         if self._leader.refusal is not None:

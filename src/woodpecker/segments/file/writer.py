@@ -348,11 +348,11 @@ class FileWriter:
             raise self._failure()
         if self._is_released:
             raise Closed(f"{self._appender.file.path} was finished or abandoned before")
-        self._come_back()
+        self._unpark_or_raise()
         self._fail(lambda: Closed(f"{self._appender.file.path} is closed at seq {end.seq}"))
         await self._release(lambda: self._finish(end))
 
-    def _come_back(self) -> None:
+    def _unpark_or_raise(self) -> None:
         """Unpark the writer so that it can finish the segment. Raises: Fenced, Unavailable."""
         try:
             self._unpark()

@@ -191,7 +191,7 @@ class Joining:
         """Probe whether the recorded process is at its address and has our store."""
         if not record.is_up:
             return Answer.SILENT
-        if (answer := await _knock(record.address)) is not None:
+        if (answer := await _probe_tcp(record.address)) is not None:
             return answer
         endpoint = self._dialer.endpoint(record.address)
         stream = endpoint.status()
@@ -230,7 +230,7 @@ class Joining:
             return None
         address = seen.record.address
         is_near = not _is_loopback(address) or (member is not None and member.host == self._host)
-        if await _knock(address) is Answer.REFUSED and is_near:
+        if await _probe_tcp(address) is Answer.REFUSED and is_near:
             return None
         # InvalidRequest means that the node has another store.
         with suppress(Unavailable, InvalidRequest):
@@ -261,12 +261,12 @@ def refusing(mine: str) -> Refuses:
     async def refuses(address: str) -> bool:
         if _is_loopback(address) and not is_near:
             return False
-        return await _knock(address) is Answer.REFUSED
+        return await _probe_tcp(address) is Answer.REFUSED
 
     return refuses
 
 
-async def _knock(address: str) -> Answer | None:
+async def _probe_tcp(address: str) -> Answer | None:
     """Try a TCP connection. Return None if something listens there, or else how it failed."""
     try:
         host, port = parse_address(address, "address")

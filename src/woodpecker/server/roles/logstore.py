@@ -24,7 +24,7 @@ from woodpecker.core.node_disk import Progress
 from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.host.home import expanded
 from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.maintenance import NodeKeeper
+from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.logstore.metrics import StatusCollector
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.replay import disk_boot
@@ -157,9 +157,9 @@ class LogStoreRole:
 
     Startup locks the directory, opens the store and reads the journal under the boot number that
     others have seen. It then writes the node's record to the metadata store, which stops any older
-    process of this node. Only then does it accept TCP connections and start the ``NodeKeeper``.
+    process of this node. Only then does it accept TCP connections and start the ``NodeMaintenance``.
 
-    Shutdown records that the node is leaving, closes the connections and stops the ``NodeKeeper``.
+    Shutdown records that the node is leaving, closes the connections and stops the ``NodeMaintenance``.
     It then syncs what is queued and closes the journal.
     """
 
@@ -167,7 +167,7 @@ class LogStoreRole:
         self._settings = settings
         self._ready: Ready | None = None
         self._node: Node | None = None
-        self._keeper: NodeKeeper | None = None
+        self._keeper: NodeMaintenance | None = None
         self._session: NodeSession | None = None
         self._server: TcpServer | None = None
 
@@ -188,7 +188,9 @@ class LogStoreRole:
         boot = await disk_boot(disk)
         boot_seen = await process.patiently(lambda: session.look(boot))
         node = await self._open_node(disk, env, boot_seen, session.progress, process)
-        self._keeper = keeper = NodeKeeper(env, node, cluster_of(await process.store()).directory)
+        self._keeper = keeper = NodeMaintenance(
+            env, node, cluster_of(await process.store()).directory
+        )
         node.attach(keeper)
         parts.push_async_callback(keeper.stop)
         self._server = server = await self._bind(node, process)

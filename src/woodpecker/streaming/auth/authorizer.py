@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from woodpecker.core import passes
 from woodpecker.core.ids import check_name
-from woodpecker.core.passes import BadPass, RequestSignature
+from woodpecker.core.passes import BadPass, SigningKey
 from woodpecker.core.scram import (
     HASHES,
     Challenge,
@@ -432,7 +432,7 @@ def token_of(secret: bytes) -> str:
     return hmac.new(secret, _OLD_PURPOSE, hashlib.sha256).hexdigest()
 
 
-def passes_of(keyring: Keyring) -> list[RequestSignature]:
+def passes_of(keyring: Keyring) -> list[SigningKey]:
     """Return the request signatures with which a holder of these secrets authenticates."""
     return [passes.member_pass(secret) for secret in keyring.all]
 

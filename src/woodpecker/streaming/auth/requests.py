@@ -125,7 +125,7 @@ def own_name(principal: Principal, name: str) -> str:
     return f"{principal.who.user}:{name}" if principal.who.user else name
 
 
-def told_name(principal: Principal, name: str) -> str:
+def strip_user_prefix(principal: Principal, name: str) -> str:
     """Remove the prefix that ``own_name`` added."""
     return name.removeprefix(f"{principal.who.user}:") if principal.who.user else name
 
@@ -202,4 +202,6 @@ async def _of_own_broadcast(
     if isinstance(own, requests.Broadcast):
         own = replace(own, resources=tuple(own_name(principal, name) for name in own.resources))
     found = await ask(own)
-    return cast("requests.BroadcastInfo", replace(found, key=told_name(principal, found.key)))
+    return cast(
+        "requests.BroadcastInfo", replace(found, key=strip_user_prefix(principal, found.key))
+    )

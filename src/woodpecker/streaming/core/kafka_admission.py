@@ -36,7 +36,7 @@ class Again:
     offset: int
 
 
-def judge_records(
+def validate_records(
     fold: Fold,
     vcid: int,
     records: Records,

@@ -87,7 +87,7 @@ def newest_of(meta: BatchMeta) -> int:
     return body.newest_ms if isinstance(body, Records) else meta.last_tick // 1000
 
 
-def went_on(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:
+def session_after(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:
     """Return the session after its next batch was written."""
     written = Written(sequence=records.sequence, count=records.count, offset=meta.column.offset)
     if session is None or session.epoch != records.epoch:

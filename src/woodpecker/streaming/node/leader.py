@@ -338,7 +338,7 @@ class PchannelLeader:
             raise Refused(moved(f"{self.name} is served elsewhere: {self.sequencer.ended}"))
         self.sequencer.proven_us = max(self.sequencer.proven_us, begun_us)
 
-    def look_now_and_then(self) -> None:
+    def check_ownership_if_stale(self) -> None:
         """Check ownership in the background if the last proof is at least 10 s old.
 
         Call this when reporting that there is nothing new. Otherwise a replaced leader would answer

@@ -200,9 +200,9 @@ class PchannelOwner:
         try:
             match effect:
                 case machine.ReadRecord(term=term):
-                    return await self._patiently(lambda: self._read_record(term))
+                    return await self._retry_while_unavailable(lambda: self._read_record(term))
                 case machine.OpenWriter(term=term):
-                    return await self._patiently(lambda: self._open_writer(term))
+                    return await self._retry_while_unavailable(lambda: self._open_writer(term))
                 case machine.Replay(term=term):
                     return await self._replay(term)
                 case machine.Serve():
@@ -211,13 +211,13 @@ class PchannelOwner:
                     await self._stop_leader(graceful=graceful)
                     return machine.Stopped()
                 case _Examine():
-                    return await self._examine()
+                    return await self._check_ownership()
         except Broken as error:
             _log.error("%s cannot be opened: %s", self.name, error)
             return machine.Broke(reason=str(error))
         return None
 
-    async def _patiently(self, work: Callable[[], Awaitable[Event]]) -> Event:
+    async def _retry_while_unavailable(self, work: Callable[[], Awaitable[Event]]) -> Event:
         """Run ``work``, retrying for up to 30 s while a store is unreachable. Raises: Broken."""
         runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PATIENCE_MS
@@ -320,7 +320,7 @@ class PchannelOwner:
             await leader.record_term()
         except WoodpeckerError as error:
             _log.warning("%s: its term record was not written: %s", self.name, error)
-            return await self._examine()
+            return await self._check_ownership()
         return machine.TermRecorded()
 
     def _serve(self) -> None:
@@ -336,7 +336,7 @@ class PchannelOwner:
         self._effects.append(_Examine())
         self._wake.set()
 
-    async def _examine(self) -> Event:
+    async def _check_ownership(self) -> Event:
         """Check whether the manifest still shows this node's claim.
 
         If the store does not answer in time, assume that it does. The claim is checked again when

@@ -126,7 +126,9 @@ class Quotas:
     def _kept_here(self, names: str) -> int:
         return sum(kept[names] for kept in self._kept.values())
 
-    async def weigh(self, pchannel: str, fold: Fold, earliest: int, clock_us: int) -> None:
+    async def count_stored_bytes(
+        self, pchannel: str, fold: Fold, earliest: int, clock_us: int
+    ) -> None:
         """Recount the bytes that the channels of a pchannel retain. Call this every second."""
         rules = self._authorizer.rules
         found: Counter[str] = Counter()

@@ -74,9 +74,7 @@ class Identity:
         return True
 
 
-def _passes_of_user(
-    key: str, before: list[passes.RequestSignature]
-) -> list[passes.RequestSignature]:
+def _passes_of_user(key: str, before: list[passes.SigningKey]) -> list[passes.SigningKey]:
     try:
         return [passes.user_pass(key)]
     except InvalidRequest as error:

@@ -97,7 +97,7 @@ class GrpcServer:
             await self._direct.listen(self.address, direct_port)
         self._services = services
         self._authorizer = services.authorizer or self._authorizer
-        self._stop_watching = self._authorizer.watch(self._look_again)
+        self._stop_watching = self._authorizer.watch(self._recheck_permissions)
         names = (*(service.full_name for service in SERVICES), reflection.SERVICE_NAME)
         self._server.add_generic_rpc_handlers([_Methods(self, names)])
         await self._server.start()
@@ -139,7 +139,7 @@ class GrpcServer:
         is_inner = principal.who.is_member and any(name == INNER for name, _ in headers)
         PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner))
 
-    def _look_again(self) -> None:
+    def _recheck_permissions(self) -> None:
         """Who is known no longer is cut off; with a newer secret or key he comes again."""
         for end in list(self._ends.values()):
             if not self._authorizer.is_current(end.principal):

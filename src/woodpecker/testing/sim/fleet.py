@@ -17,7 +17,7 @@ from woodpecker.codec.journal import RECORD_BYTES
 from woodpecker.core.manifest import Segment
 from woodpecker.core.membership import Load
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.logstore.maintenance import NodeKeeper
+from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.replay import disk_boot
 from woodpecker.logstore.settings import NodeSettings
@@ -179,7 +179,7 @@ class Fleet:
         parts.push_async_callback(client.close)
         await _opened(client)
         env = client.environment
-        keeper: NodeKeeper | None = None
+        keeper: NodeMaintenance | None = None
         ended = asyncio.Event()
         session = NodeSession(
             env.catalog.store,
@@ -202,7 +202,7 @@ class Fleet:
             disk, machine.runtime, settings=settings, boot_seen=boot_seen, progress=session.progress
         )
         parts.push_async_callback(_closed, server)
-        keeper = NodeKeeper(env, server, places.directory)
+        keeper = NodeMaintenance(env, server, places.directory)
         server.attach(keeper)
         parts.push_async_callback(keeper.stop)
         handler = WatchedHandler(

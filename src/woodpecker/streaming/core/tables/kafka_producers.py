@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
-from woodpecker.streaming.core.offsets import KafkaSession, went_on
+from woodpecker.streaming.core.offsets import KafkaSession, session_after
 from woodpecker.streaming.core.tables.base import Table
 
 
@@ -21,7 +21,7 @@ class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
         session = self.pop(key, None)
         if session is None:
             self._make_room(meta.tick, limits)
-        self[key] = went_on(session, meta, records)
+        self[key] = session_after(session, meta, records)
 
     def drop_channel(self, vcid: int) -> None:
         """Remove the sessions in a deleted channel."""

@@ -70,7 +70,7 @@ class Consumption:
         spawn = self._leader.runtime.spawn
         receiving = spawn(self._receive(), "receive a Consume stream")
         self._tell_from_now_on()
-        stop_watching = self._leader.context.authorizer.watch(self._look_again)
+        stop_watching = self._leader.context.authorizer.watch(self._recheck_permissions)
         try:
             await self._outbox.run()
         finally:
@@ -148,7 +148,7 @@ class Consumption:
         name = f"begin a consumer of {self._leader.name}"
         place.task = self._leader.runtime.spawn(self._begin(place), name)
 
-    def _look_again(self) -> None:
+    def _recheck_permissions(self) -> None:
         """After permissions have changed, refuse the consumers that may no longer read."""
         for place in list(self._places.values()):
             refusal = self._may_read(place.wish.vcid)

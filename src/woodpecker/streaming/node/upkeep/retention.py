@@ -103,11 +103,11 @@ class Retention:
         # A replaced leader must not trim.
         await leader.prove()
         report = await leader.log.trim(point, hold=True)
-        if report.trim_point < point and await self._let_go_of_old(point):
+        if report.trim_point < point and await self._advance_expired_cursors(point):
             report = await leader.log.trim(point, hold=True)
         leader.earliest = max(leader.earliest, report.trim_point)
 
-    async def _let_go_of_old(self, point: int) -> bool:
+    async def _advance_expired_cursors(self, point: int) -> bool:
         """Advance cursors that held the log beyond ``cursor_hold_s``; return whether any changed.
 
         Cursors of deleted channels are deleted at once. One can exist if it was created while its

@@ -123,7 +123,7 @@ class Upkeep:
             loads = loads_of(leader, self.uncheckpointed_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
-            await leader.context.quotas.weigh(
+            await leader.context.quotas.count_stored_bytes(
                 leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
             )
             if self._saving is None and (self._is_save_due() or self._retention.is_due()):

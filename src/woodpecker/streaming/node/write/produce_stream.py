@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
-from woodpecker.streaming.auth.requests import own_name, told_name
+from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import (
     Admit,
@@ -71,7 +71,7 @@ class Production:
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
-        self._doubts: list[Answer] = []  # refusals that wait for a proof of ownership
+        self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -193,15 +193,15 @@ class Production:
             if instead is not None:
                 answer(instead)
                 return
-            self._doubts.append(answer)
+            self._awaiting_proof.append(answer)
             if self._proving is None:
                 self._proving = self._leader.runtime.spawn(self._prove(), "prove refusals")
 
         self._leader.sequencer.after_all(settled)
 
     async def _prove(self) -> None:
-        while self._doubts:
-            doubts, self._doubts = self._doubts, []
+        while self._awaiting_proof:
+            doubts, self._awaiting_proof = self._awaiting_proof, []
             refusal = None
             try:
                 await self._leader.prove()
@@ -385,7 +385,7 @@ class Production:
         self._sessions[session] = _Session(producer=found.producer, epoch=found.epoch)
         said = frames.Attached(
             session=session,
-            producer=told_name(self._channel_authorizer.principal, found.producer),
+            producer=strip_user_prefix(self._channel_authorizer.principal, found.producer),
             epoch=found.epoch,
             next_sequence=found.next_sequence,
             grant_tick=grant_tick,

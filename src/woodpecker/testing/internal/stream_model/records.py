@@ -17,7 +17,7 @@ from woodpecker.streaming.core.admission import Pressure, Refuse, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Commit, Create, Records, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.kafka_admission import Again, judge_records
+from woodpecker.streaming.core.kafka_admission import Again, validate_records
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.internal.model import cases
@@ -68,7 +68,7 @@ class State(NamedTuple):
 class Rules:
     """What a mutant may replace."""
 
-    judge: Callable[..., Records | Again | Refuse] = judge_records
+    judge: Callable[..., Records | Again | Refuse] = validate_records
     new_fold: Callable[[], Fold] = Fold
     shows_acked: bool = True
     proves: bool = True
@@ -80,7 +80,7 @@ RULES = Rules()
 
 def forgets_refused(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
     """Mutant: what follows a batch that was refused for the moment is taken."""
-    return judge_records(fold, vcid, records, **{**more, "held_back": None})
+    return validate_records(fold, vcid, records, **{**more, "held_back": None})
 
 
 def written_before(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
@@ -93,7 +93,7 @@ def written_before(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
 
 def every_time_anew(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
     """Mutant: a repeat is written again."""
-    found = judge_records(fold, vcid, records, **more)
+    found = validate_records(fold, vcid, records, **more)
     return records if isinstance(found, Again) else found
 
 

@@ -295,13 +295,13 @@ def stream_opens_without_a_claim() -> Patches:
 
 @mutant("a repeat of a Kafka batch gets its first offset", STREAM)
 def stream_kafka_repeats_are_new() -> Patches:
-    judge = vars(appender)["judge_records"]
+    judge = vars(appender)["validate_records"]
 
     def forgetful(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
         judged = judge(fold, vcid, records, **more)
         return records if isinstance(judged, Again) else judged
 
-    return [(appender, "judge_records", forgetful)]
+    return [(appender, "validate_records", forgetful)]
 
 
 @mutant("the index never leads beyond an offset", STREAM)
