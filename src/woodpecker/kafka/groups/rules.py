@@ -4,9 +4,10 @@ EMPTY -> JOINING -> SYNCING -> STABLE, and back to JOINING whenever somebody com
 wants something else. JOINING ends when all members have joined again and no promised id is open, or when the longest
 rebalance time-out is over; who did not come is removed. In SYNCING all wait for the assignments that the leader makes.
 
-``step`` takes an event and gives the next state and effects, to be carried out in their order: a ``Record`` must be
-durable before the replies behind it are sent, so that the next coordinator knows every generation that a client was
-told of. **P** Events that come meanwhile wait. Assignments are not recorded: members ask the leader for them anew.
+``step`` takes an event and returns the next state and the effects to carry out, in order. A
+``Record`` must be durable before the replies after it are sent, so that the next coordinator knows
+every generation that a client has seen. Events that arrive meanwhile wait. Assignments are not
+recorded, because members ask the group leader for them again.
 """
 
 from __future__ import annotations

@@ -132,7 +132,6 @@ class KafkaProducerUser:
         self._connections: dict[str, Connection] = {}
 
     async def main(self) -> None:
-        """See the class."""
         rng, plan = self._machine.rng, self._town.plan
         async with self._town.client(self._machine) as client:
             await created(self._town, client, self._book.name)
@@ -204,7 +203,6 @@ class KafkaReaderUser:
         self._group = f"group-{machine.name.partition('.')[0]}"
 
     async def main(self) -> None:
-        """See the class."""
         async with self._town.client(self._machine) as client:
             await created(self._town, client, self._book.name)
             line = Line(self._town, self._machine, client)
