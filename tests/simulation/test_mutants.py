@@ -73,3 +73,12 @@ def test_each_is_found_by_somebody() -> None:
     assert {*FOUND_BY_SEED, *BY_MODEL_ONLY} == of_logs
     models = {mutant.name for mutant in (*OF_OBJECTS, *OF_QUORUMS, *OF_MANIFESTS)}
     assert set(BY_MODEL_ONLY.values()) <= models
+
+
+@pytest.mark.parametrize("name", all_mutants())
+def test_what_a_mutant_replaces_still_exists(name: str) -> None:
+    """Not every mutant is run here, so a rename could disarm one unnoticed."""
+    patches = all_mutants()[name].patches()
+    assert patches
+    for place, attribute, _ in patches:
+        assert attribute in place if isinstance(place, dict) else hasattr(place, attribute)
