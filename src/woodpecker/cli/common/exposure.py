@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 
 def others_can_read(path: Path) -> bool:
-    """Whether users who are neither the owner nor in his group can; False as well where there is nothing."""
+    """Whether users who are neither the owner nor in the file's group can read it."""
     if os.name != "posix":
         return False
     try:
@@ -30,12 +30,17 @@ def warn_of_readable_secret(metadata_url: str) -> None:
     if scheme not in ("sqlite", "file"):
         return
     path = Path(place if scheme == "sqlite" else unquote(place))
-    if others_can_read(path):
-        # SQLite keeps recent writes in files beside its database. Only a store's directory is ours to close.
-        target = shlex.quote(str(path.parent if path.name == "metadata.sqlite" else path))
-        target += "" if scheme == "file" or path.name == "metadata.sqlite" else "*"
+    # SQLite keeps recent writes in files beside its database. Only a store's directory is ours to close.
+    target = shlex.quote(str(path.parent if path.name == "metadata.sqlite" else path))
+    target += "" if scheme == "file" or path.name == "metadata.sqlite" else "*"
+    warn_if_readable(path, target)
+
+
+def warn_if_readable(secret_file: Path, to_close: str) -> None:
+    """Warn if others can read this file. ``to_close`` is the quoted path that needs ``chmod``."""
+    if others_can_read(secret_file):
         print(
-            f"warning: other users of this machine can read the cluster's secret in {path}, and with it do "
-            f"everything: run `chmod o-rwx {target}`, then `woodpecker cluster secret --renew`",
+            f"warning: other users of this machine can read the cluster's secret in {secret_file}, and with it do "
+            f"everything: run `chmod o-rwx {to_close}`, then `woodpecker cluster secret --renew`",
             file=sys.stderr,
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from woodpecker.cli.common.exposure import warn_if_readable, warn_of_readable_secret
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.logs import Name
@@ -72,9 +74,11 @@ def backup(ctx: typer.Context, directory: Directory) -> None:
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
-        from woodpecker.app.backup import back_up
+        from woodpecker.app.backup import INDEX, back_up
 
         await back_up(client, directory, reports.take)
+        if await _needs_login(client):
+            warn_if_readable(directory / INDEX, shlex.quote(str(directory)))
 
     reports = _Reports(session)
     _copying(session, work)
@@ -89,10 +93,19 @@ def restore(ctx: typer.Context, directory: Directory) -> None:
         from woodpecker.app.backup import restore as restore_all
 
         await restore_all(client, directory, reports.take)
+        if await _needs_login(client):
+            warn_of_readable_secret(client.environment.catalog.store.url)
 
     reports = _Reports(session)
     session.with_client(work, creates=True)
     reports.end(f"{directory} is restored")
+
+
+async def _needs_login(client: Client) -> bool:
+    """Return whether the service admits only users and those who know the cluster's secret."""
+    from woodpecker.app.streaming import access_of
+
+    return not (await access_of(client).load()).is_open
 
 
 def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
