@@ -32,6 +32,9 @@ async def outages(directory: Path, *, metadata: str, times: int, seed: int, comm
             await run.start("follower", max_s=3600, cursor=f"follower-{number}")
             for number in range(2)
         ]
+        # A follower rides out outages only once it has opened the log.
+        for follower in followers:
+            await run.workers.heard(follower, "loaded")
         writer = await _writer(run)
         ways = _etcd_ways() if has_etcd else _store_ways()
         for number in range(times):
