@@ -28,6 +28,7 @@ async def test_kills_of_nodes_and_writers(tmp_path: Path) -> None:
     assert counts["take-overs"] > 1 and counts["entries acknowledged"] > 1000
 
 
+@pytest.mark.slow
 async def test_no_append_fails_when_nodes_are_lost(tmp_path: Path) -> None:
     report = await node_loss(tmp_path, seconds=1, rate=100, seed=1, command=AGAIN)
     assert_good(report)
@@ -66,17 +67,16 @@ def test_partitions(tmp_path: Path) -> None:
     assert "network: " in done.stdout and "all invariants hold" in done.stdout
 
 
-# Bugs planted in writers and in nodes, each with what shows it; those but the first take minutes.
+# Bugs planted in writers and in nodes, each with the strike that shows it.
 BUGS = [
     pytest.param("forget_fences", "slept through", 12),
-    pytest.param("acknowledge_one_copy", "handed over", 20, marks=pytest.mark.slow),
-    pytest.param("decide_too_early", "handed over", 30, marks=pytest.mark.slow),
-    pytest.param(
-        "vote_with_an_empty_disk", "disk lost, another behind", 12, marks=pytest.mark.slow
-    ),
+    pytest.param("acknowledge_one_copy", "handed over", 20),
+    pytest.param("decide_too_early", "handed over", 30),
+    pytest.param("vote_with_an_empty_disk", "disk lost, another behind", 12),
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "strike", "kills"), BUGS)
 async def test_a_planted_bug_is_found(tmp_path: Path, mutant: str, strike: str, kills: int) -> None:
     report = await cluster_kill_loop(
