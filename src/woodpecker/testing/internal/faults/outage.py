@@ -32,7 +32,7 @@ async def outages(directory: Path, *, metadata: str, times: int, seed: int, comm
             await run.start("follower", max_s=3600, cursor=f"follower-{number}")
             for number in range(2)
         ]
-        # A follower rides out outages only once it has opened the log.
+        # A follower survives outages only once it has opened the log.
         for follower in followers:
             await run.workers.heard(follower, "loaded")
         writer = await _writer(run)
