@@ -8,7 +8,6 @@ import os
 from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 from pathlib import Path
-from types import TracebackType
 from typing import BinaryIO, Self, TypeVar
 
 from woodpecker.client.chain import ChainScan
@@ -133,12 +132,7 @@ class _Output:
         self._file = await _in_thread(self._target, self._create)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc: object) -> None:
         if self._file is not None:  # not finished
             self._file.close()
             with contextlib.suppress(OSError):

@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
-from types import TracebackType
 from typing import Any, Self
 
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
@@ -488,10 +487,5 @@ class LogWriter:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc: object) -> None:
         await self.close()

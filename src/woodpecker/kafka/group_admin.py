@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from types import TracebackType
 from typing import Any, Self
 
 from woodpecker.codec.kafka_records import read_head, unpack
@@ -131,12 +130,7 @@ class GroupAdmin:
             self._brokers = [(one.host, one.port) for one in answer.brokers]
             break
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc: object) -> None:
         await self._stack.aclose()
 
     async def all(self) -> Sequence[GroupFacts]:

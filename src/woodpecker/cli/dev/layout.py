@@ -30,7 +30,6 @@ PORTS = range(12_000, 22_000)  # below those from which the system picks by itse
 STREAMING_FROM, COORDINATORS_FROM = 20, 40  # with ports of one's own choice: so far from the first
 HTTP_BESIDE = 100  # with ports of one's own choice: a node's HTTP is so far from its port
 GRPC_BESIDE = 10_000  # each port P of SeaweedFS takes P + 10,000 as well
-MAX_NODES = 16
 ZONES = 3
 DEFAULT_NODES = 3
 COORDINATORS = 2  # one leads, one stands by

@@ -54,7 +54,6 @@ class ConsumeLane:
         self._gone: dict[int, None] = {}  # consumers to unsubscribe
         self._asks_progress = False
         self._wakeup = Wakeup()
-        self._is_on = False
         self._task: asyncio.Task[None] | None = None
 
     @property

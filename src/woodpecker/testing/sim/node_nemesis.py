@@ -12,24 +12,6 @@ from woodpecker.testing.sim.fleet import Fleet, SimNode
 from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import World
 
-NODE_STRIKES = (
-    Fault.NODE_KILLED,
-    Fault.NODE_POWER,
-    Fault.NODE_AT_MESSAGE,
-    Fault.NODE_STOPPED,
-    Fault.NODE_LOST,
-    Fault.NODE_FLIPPED,
-    Fault.NODE_SET_BACK,
-    Fault.DISK_ERROR,
-    Fault.DISK_SLOW,
-    Fault.NODES_ALL_DOWN,
-    Fault.DRAINED,
-    Fault.NET_CUT,
-    Fault.NET_ONE_WAY,
-    Fault.NET_RESET,
-    Fault.NET_SLOW,
-    Fault.NET_LOSSY,
-)
 MESSAGES = ("Append", "Append", "Append", "Fence", "Repair", "Read", "Advance", "Tell", "Upload")
 
 

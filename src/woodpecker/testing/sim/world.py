@@ -165,7 +165,6 @@ class Machine:
         )
         self.task: asyncio.Task[None] | None = None
         self.is_client = True  # else it is a node, or the judge
-        self.began_ms = self.runtime.monotonic_ms()
         self.held = 0  # what its writers counted as pending when they had ended
 
     def __repr__(self) -> str:

@@ -121,11 +121,6 @@ class Consumer:
         return self._reader.is_at_tail
 
     @property
-    def is_reading_log(self) -> bool:
-        """Whether the consumer is further behind than the tail buffer reaches."""
-        return self._task is not None
-
-    @property
     def last_tick(self) -> int:
         """The tick at or below which no further message can reach this consumer."""
         return self._reader.last_tick

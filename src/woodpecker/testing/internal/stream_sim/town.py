@@ -20,7 +20,7 @@ from woodpecker.testing.internal.stream_sim.brokers import Side, broker
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.sim.loop import SimLoop
 from woodpecker.testing.sim.trace import Trace
-from woodpecker.testing.sim.weather import Fault, Weather
+from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine, World
 
 AGAIN_S = 0.3
@@ -177,6 +177,3 @@ def check_rest(town: Town, machine: Machine) -> None:
     left = [name for name in machine.runtime.running() if "background" not in name]
     if left:
         town.fail("S13", f"{machine.name} has left, and still runs {left[:5]}")
-
-
-NET_FAULTS = (Fault.NET_CUT, Fault.NET_ONE_WAY, Fault.NET_RESET, Fault.NET_SLOW)
