@@ -20,6 +20,7 @@ from typing import NamedTuple, TypeVar
 from woodpecker.core import spares
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.directories import sync_directory
 from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
 from woodpecker.logstore import used_files
 from woodpecker.logstore.buffers import Buffers
@@ -62,7 +63,7 @@ class DirectoryDisk:
         self.path = path
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _sync_directory(path.parent)
+            sync_directory(path.parent)
             self._lock = _lock(path / "lock")
             self._drop_unfinished()
         except OSError as error:
@@ -248,7 +249,7 @@ def _replace(directory: Path, name: str, data: bytes) -> None:
     finally:
         os.close(fd)
     new.replace(directory / name)
-    _sync_directory(directory)
+    sync_directory(directory)
 
 
 def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile, _Spare | None]:
@@ -268,7 +269,7 @@ def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile
             used_files.begin(file, path, spare.token)
         os.fsync(file.fd)
         file.path.rename(path)
-        _sync_directory(path.parent)
+        sync_directory(path.parent)
     except BaseException:
         file.close()
         with suppress(OSError):
@@ -295,13 +296,5 @@ def _delete(path: Path, spare: _Spare | None) -> None:
             path.unlink()
         else:
             path.rename(spare.path)
-    _sync_directory(path.parent)
+    sync_directory(path.parent)
     used_files.forget(path)
-
-
-def _sync_directory(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.host.permissions import fit_directory, fit_in
+from woodpecker.host.directories import make_directory, sync_directory
+from woodpecker.host.permissions import fit_in
 from woodpecker.metadata.base import Record
 from woodpecker.metadata.sqlite_errors import translated
 from woodpecker.metadata.worker import Job, Outcome
@@ -229,31 +230,12 @@ def check_application(db: sqlite3.Connection, path: Path) -> bool:
     return False
 
 
-def make_directory(directory: Path) -> None:
-    """Create ``directory`` and what is missing above it; durable when it returns."""
-    if directory.is_dir():
-        return
-    make_directory(directory.parent)
-    directory.mkdir(exist_ok=True)
-    fit_directory(directory)
-    sync_directory(directory.parent)
-
-
 def _make_file(path: Path) -> None:
     """An empty file is a new database. What SQLite puts beside it later gets the same owner and rights."""
     with suppress(FileExistsError):
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
         fit_in(fd, path.parent)
         os.close(fd)
-
-
-def sync_directory(directory: Path) -> None:
-    """Make the names in ``directory`` durable."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _prepare(db: sqlite3.Connection, path: Path, busy_ms: int) -> None:

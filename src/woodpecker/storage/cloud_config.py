@@ -19,7 +19,7 @@ from obstore.exceptions import BaseError
 from obstore.store import AzureStore, GCSStore, S3Store
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of
+from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
 from woodpecker.storage.cloud_profile import AwsProfile, read_profile, read_region
 from woodpecker.storage.url import StoreSettings
 
@@ -114,15 +114,7 @@ def is_loopback(endpoint: str) -> bool:
     host = urlsplit(endpoint).hostname or ""
     if host == "localhost" or host.endswith(".localhost"):
         return True
-    return _is_address(endpoint) and ipaddress.ip_address(host).is_loopback
-
-
-def _is_address(endpoint: str) -> bool:
-    try:
-        ipaddress.ip_address(urlsplit(endpoint).hostname or "")
-    except ValueError:
-        return False
-    return True
+    return is_address(endpoint) and ipaddress.ip_address(host).is_loopback
 
 
 def _s3(
@@ -154,7 +146,7 @@ def _s3(
         inside = settings.virtual_host and not urlsplit(endpoint).netloc.startswith(
             f"{settings.bucket}."
         )
-        if inside and _is_address(endpoint):
+        if inside and is_address(endpoint):
             raise InvalidRequest(
                 f"{settings.url}: virtual_host=true needs an endpoint with a name, not {endpoint}"
             )

@@ -91,7 +91,7 @@ def as_s3(settings: StoreSettings, env: Mapping[str, str]) -> StoreSettings:
         found,
         region=region,
         endpoint=endpoint,
-        virtual_host=not _is_address(endpoint),  # the services take no bucket in the path
+        virtual_host=not is_address(endpoint),  # the services take no bucket in the path
     )
 
 
@@ -131,7 +131,8 @@ def _first(env: Mapping[str, str], names: tuple[str, ...]) -> str:
     return next((env[name] for name in names if env.get(name)), "")
 
 
-def _is_address(endpoint: str) -> bool:
+def is_address(endpoint: str) -> bool:
+    """Return whether the host of a URL is an IP address."""
     try:
         ipaddress.ip_address(urlsplit(endpoint).hostname or "")
     except ValueError:

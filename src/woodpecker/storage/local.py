@@ -26,6 +26,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.host.directories import sync_directory
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
@@ -289,7 +290,7 @@ def _delete_plain(root: str, paths: Sequence[str]) -> None:
             continue
         directories[os.path.dirname(path)] = None
     for directory in directories:
-        files.sync_directory(directory)
+        sync_directory(directory)
     _prune(root, directories)
 
 

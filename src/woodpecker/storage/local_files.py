@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.host.directories import sync_directory
 from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.storage.base import Buffer
 
@@ -75,15 +76,6 @@ def sync_file(fd: int) -> None:
         fcntl.fcntl(fd, full)
     else:
         os.fdatasync(fd)
-
-
-def sync_directory(path: str) -> None:
-    """Put a directory's entries on disk."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def write_all(fd: int, data: Buffer) -> None:

@@ -1,4 +1,4 @@
-"""The buffer directory of kind ``file``: who it is, what its files are called, syncing directories.
+"""The buffer directory of kind ``file``: who it is, and what its files are called.
 
     <directory>/buffer-id                          random, made once
     <directory>/host-id                            only where the machine has no id of its own
@@ -18,8 +18,9 @@ from pathlib import Path
 
 from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
+from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, file_system_of
-from woodpecker.host.permissions import fit_directory, fit_in
+from woodpecker.host.permissions import fit_in
 from woodpecker.runtime.runtime import Runtime
 
 _MACHINE_ID = Path("/etc/machine-id")
@@ -29,25 +30,6 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 def boot_id() -> str:
     """Identity of this start of the machine, 32 hex digits."""
     return _BOOT_ID.read_text().strip().replace("-", "")
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Raises: OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
-def make_directory(path: Path) -> None:
-    """Make a directory and its parents, durably. Raises: OSError."""
-    if path.is_dir():
-        return
-    make_directory(path.parent)
-    path.mkdir(exist_ok=True)
-    fit_directory(path)
-    sync_directory(path.parent)
 
 
 class BufferDirectory:

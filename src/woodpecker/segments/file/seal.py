@@ -11,8 +11,8 @@ from pathlib import Path
 
 from woodpecker.errors import Corrupt
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.permissions import fit_directory
-from woodpecker.segments.file.place import make_directory, sync_directory
 from woodpecker.segments.file.recovery import try_lock
 
 

@@ -17,6 +17,7 @@ from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.core.spares import KEEP_MS
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Unavailable
 from woodpecker.host.direct_file import NO_ROOM, DataFile
+from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS
 from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.runtime.runtime import Runtime
@@ -25,7 +26,7 @@ from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
 from woodpecker.segments.file.aligned import Buffers
 from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.index import Index, Indexes
-from woodpecker.segments.file.place import BufferDirectory, make_directory, sync_directory
+from woodpecker.segments.file.place import BufferDirectory
 from woodpecker.segments.file.reader import FileSource
 from woodpecker.segments.file.recovery import (
     fence_lost,

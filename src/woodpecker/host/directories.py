@@ -1,0 +1,27 @@
+"""Creates and syncs directories, so that the names in them survive a power failure."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from woodpecker.host.permissions import fit_directory
+
+
+def sync_directory(path: str | Path) -> None:
+    """Make the names in a directory durable. Raises: OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def make_directory(path: Path) -> None:
+    """Create a directory and its missing parents, durably. Raises: OSError."""
+    if path.is_dir():
+        return
+    make_directory(path.parent)
+    path.mkdir(exist_ok=True)
+    fit_directory(path)
+    sync_directory(path.parent)
