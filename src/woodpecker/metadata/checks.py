@@ -21,11 +21,6 @@ def check_key(key: str) -> str:
     return key
 
 
-def no_announcements(url: str) -> InvalidRequest:
-    """The error of a store that cannot announce anything."""
-    return InvalidRequest(f"{url} does not end leases by itself: ask can_announce first")
-
-
 def check_value(key: str, value: bytes) -> bytes:
     """Return ``value`` if it is not too long. Raises: InvalidRequest."""
     if len(value) > VALUE_MAX_BYTES:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, WoodpeckerError
-from woodpecker.metadata.base import Record
+from woodpecker.metadata.base import Lease, Record
 from woodpecker.metadata.renewal import Renewal
 from woodpecker.runtime.runtime import Runtime
 
@@ -125,6 +125,30 @@ class RecordLeases:
             found = await self._records.get(key)
             mine = found is not None and LeaseBody.decode(found).nonce == body.nonce
             return found.version if found is not None and mine else None
+
+
+class LeasesAsRecords:
+    """Implements the lease methods of ``MetadataStore`` for a store that has ``RecordLeases``."""
+
+    _leases: RecordLeases
+
+    @property
+    def url(self) -> str:
+        """The store's URL, for messages. Every subclass implements this."""
+        raise NotImplementedError
+
+    async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
+        """Try once to take a lease, and return None if somebody else holds it."""
+        return await self._leases.acquire(key, holder, ttl_ms)
+
+    @property
+    def can_announce(self) -> bool:
+        """Always False, because nothing removes a record when its lease runs out."""
+        return False
+
+    async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
+        """Refuse the announcement. Raises: InvalidRequest."""
+        raise InvalidRequest(f"{self.url} does not end leases by itself: ask can_announce first")
 
 
 class RecordLease:

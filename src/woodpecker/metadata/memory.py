@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from itertools import islice
 
 from woodpecker.errors import Closed, Conflict
-from woodpecker.metadata.base import Lease, Record
-from woodpecker.metadata.checks import check_key, check_value, no_announcements
-from woodpecker.metadata.lease import RecordLeases
+from woodpecker.metadata.base import Record
+from woodpecker.metadata.checks import check_key, check_value
+from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.runtime.runtime import Runtime
 
 
@@ -48,7 +48,7 @@ class MemoryRecords:
             wake(future, loop)
 
 
-class MemoryMetadata:
+class MemoryMetadata(LeasesAsRecords):
     """A metadata store in this process's memory; nothing survives the process.
 
     Args:
@@ -125,16 +125,6 @@ class MemoryMetadata:
             self._waiting.pop(future, None)
             with self._records.lock:
                 self._records.waiters.get(key, {}).pop(future, None)
-
-    async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
-        return await self._leases.acquire(key, holder, ttl_ms)
-
-    @property
-    def can_announce(self) -> bool:
-        return False
-
-    async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
-        raise no_announcements(self.url)
 
     async def close(self) -> None:
         self._closed = True

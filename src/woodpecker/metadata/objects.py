@@ -20,9 +20,9 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.metadata.base import Lease, Record
-from woodpecker.metadata.checks import check_key, check_value, no_announcements
-from woodpecker.metadata.lease import RecordLeases
+from woodpecker.metadata.base import Record
+from woodpecker.metadata.checks import check_key, check_value
+from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectInfo, ObjectStore
 
@@ -39,7 +39,7 @@ class _Poll:
     pause_ms: int
 
 
-class ObjectMetadata:
+class ObjectMetadata(LeasesAsRecords):
     """Metadata records in an object store with create-if-absent and compare-and-swap.
 
     Args:
@@ -110,16 +110,6 @@ class ObjectMetadata:
         self._polls[key] = _Poll(version, min(2 * poll.pause_ms, POLL_MAX_MS))
         pause_ms = poll.pause_ms * (0.75 + self._runtime.random() / 2)
         await self._runtime.sleep_ms(min(pause_ms, timeout_ms))
-
-    async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
-        return await self._leases.acquire(key, holder, ttl_ms)
-
-    @property
-    def can_announce(self) -> bool:
-        return False
-
-    async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
-        raise no_announcements(self.url)
 
     async def close(self) -> None:
         self._closed = True

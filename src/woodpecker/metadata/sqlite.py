@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.errors import Closed, InvalidRequest, Unavailable
-from woodpecker.metadata.base import Lease, Record
-from woodpecker.metadata.checks import check_key, check_value, no_announcements
-from woodpecker.metadata.lease import RecordLeases
+from woodpecker.metadata.base import Record
+from woodpecker.metadata.checks import check_key, check_value
+from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.metadata.poller import ChangePoller
 from woodpecker.metadata.reserve import DiskReserve
 from woodpecker.metadata.sqlite_file import RecordDatabase
@@ -28,7 +28,7 @@ T = TypeVar("T")
 _Database = RecordDatabase | ReadOnlyDatabase
 
 
-class SqliteMetadata:
+class SqliteMetadata(LeasesAsRecords):
     """Metadata records in the SQLite file ``path``; opened by the first call.
 
     Args:
@@ -88,16 +88,6 @@ class SqliteMetadata:
         check_key(key)
         self._check_open()
         await self._waits.wait(key, version, timeout_ms)
-
-    async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
-        return await self._leases.acquire(key, holder, ttl_ms)
-
-    @property
-    def can_announce(self) -> bool:
-        return False
-
-    async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
-        raise no_announcements(self.url)
 
     async def close(self) -> None:
         if self._closed:

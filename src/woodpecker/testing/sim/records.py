@@ -7,8 +7,7 @@ from typing import TypeVar
 
 from woodpecker.errors import Closed
 from woodpecker.metadata.base import Lease, Record
-from woodpecker.metadata.checks import no_announcements
-from woodpecker.metadata.lease import RecordLeases
+from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.testing.sim.line import Line, now
@@ -19,7 +18,7 @@ T = TypeVar("T")
 WATCH_LATE_MS = 8_000.0
 
 
-class SimMetadata:
+class SimMetadata(LeasesAsRecords):
     """A ``MetadataStore`` of one process; ``inner`` is the server, shared and never closed.
 
     Args:
@@ -103,13 +102,6 @@ class SimMetadata:
     async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
         self._check_open()
         return await self._leases.acquire(key, holder, ttl_ms)
-
-    @property
-    def can_announce(self) -> bool:
-        return False
-
-    async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
-        raise no_announcements(self.url)
 
     async def close(self) -> None:
         if not self._is_closed:
