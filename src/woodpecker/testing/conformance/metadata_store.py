@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import ClassVar
 
 import pytest
@@ -26,6 +26,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.metadata.base import Lease, MetadataStore
+from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], MetadataStore]
 
@@ -33,7 +34,7 @@ KEY = "meta/log/orders"
 PATIENCE_S = 20
 
 
-class MetadataStoreSuite:
+class MetadataStoreSuite(StoreFixtures):
     """The contract, test by test.
 
     Attributes:
@@ -48,24 +49,6 @@ class MetadataStoreSuite:
     lease_ttl_ms: ClassVar[int] = 300
     has_folders: ClassVar[bool] = False
     contenders: ClassVar[int] = 12
-
-    @pytest.fixture
-    def open_store(self) -> OpenStore:
-        """Overridden by the subclass."""
-        raise NotImplementedError
-
-    @pytest_asyncio.fixture
-    async def opened(self, open_store: OpenStore) -> AsyncIterator[OpenStore]:
-        """As ``open_store``; all are closed at the end."""
-        stores: list[MetadataStore] = []
-
-        def open_one() -> MetadataStore:
-            stores.append(open_store())
-            return stores[-1]
-
-        yield open_one
-        for store in stores:
-            await store.close()
 
     @pytest_asyncio.fixture
     async def store(self, opened: OpenStore) -> MetadataStore:

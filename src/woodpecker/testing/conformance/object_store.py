@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import ClassVar
 
 import pytest
-import pytest_asyncio
 
 from woodpecker.errors import AlreadyExists, Closed, Conflict, InvalidRequest, NotFound
 from woodpecker.storage.base import Buffer, ObjectInfo, ObjectStore
+from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], ObjectStore]
 
@@ -33,7 +33,7 @@ ODD_KEYS = (
 MIB = 1024 * 1024
 
 
-class CreatingStoreSuite:
+class CreatingStoreSuite(StoreFixtures):
     """What a store must do that has no compare-and-swap, and so holds no metadata.
 
     Attributes:
@@ -44,24 +44,6 @@ class CreatingStoreSuite:
     pytestmark: ClassVar = [pytest.mark.asyncio]
     many_objects: ClassVar[int] = 1_050
     has_folders: ClassVar[bool] = False
-
-    @pytest.fixture
-    def open_store(self) -> OpenStore:
-        """Overridden by the subclass."""
-        raise NotImplementedError
-
-    @pytest_asyncio.fixture
-    async def opened(self, open_store: OpenStore) -> AsyncIterator[OpenStore]:
-        """As ``open_store``; all are closed at the end."""
-        stores: list[ObjectStore] = []
-
-        def open_one() -> ObjectStore:
-            stores.append(open_store())
-            return stores[-1]
-
-        yield open_one
-        for store in stores:
-            await store.close()
 
     @pytest.fixture
     def store(self, opened: OpenStore) -> ObjectStore:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import ClassVar
@@ -35,13 +35,14 @@ from woodpecker.testing.conformance.segment_log import (
     until_visible,
     write_until_failure,
 )
+from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], SegmentStore]
 
 PATIENCE_S = 20
 
 
-class SegmentStoreSuite:
+class SegmentStoreSuite(StoreFixtures):
     """The contract, test by test.
 
     ``lags``: what is acknowledged becomes visible to other processes only a little later.
@@ -49,24 +50,6 @@ class SegmentStoreSuite:
 
     pytestmark: ClassVar = [pytest.mark.asyncio]
     lags: ClassVar = False
-
-    @pytest.fixture
-    def open_store(self) -> OpenStore:
-        """Overridden by the subclass."""
-        raise NotImplementedError
-
-    @pytest_asyncio.fixture
-    async def opened(self, open_store: OpenStore) -> AsyncIterator[OpenStore]:
-        """As ``open_store``; all are closed at the end."""
-        stores: list[SegmentStore] = []
-
-        def open_one() -> SegmentStore:
-            stores.append(open_store())
-            return stores[-1]
-
-        yield open_one
-        for store in stores:
-            await store.close()
 
     @pytest_asyncio.fixture
     async def store(self, opened: OpenStore) -> SegmentStore:
