@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from woodpecker.streaming.core.restoring import can_open
 from woodpecker.testing.internal.model import cases
+from woodpecker.testing.internal.model.checker import Model
 
 MOST_ENTRIES = 6
 HOLD, NOTE, LOG, OBJECTS = "holds the log", "notes checkpoints", "copies the log", "copies objects"
@@ -36,7 +37,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupModel:
+class BackupModel(Model[State]):
     """A mutant replaces the order, the final check, or what the owner does about a hold."""
 
     steps: tuple[str, ...] = (HOLD, NOTE, LOG, OBJECTS)
@@ -47,9 +48,6 @@ class BackupModel:
     def starts(self) -> list[State]:
         return [State()]
 
-    def canonical(self, state: State) -> State:
-        return state
-
     def fault(self, state: State) -> str | None:
         if state.done < len(self.steps):
             return None
@@ -58,9 +56,6 @@ class BackupModel:
             is_usable = copied & set(range(earliest, tail + 1))
             return None if is_usable else "a backup succeeds and cannot be restored"
         return None if state.has_lost_hold else "a backup fails although it held the log"
-
-    def tell(self, before: State, move: Any, after: State) -> str:
-        return str(move)
 
     def moves(self, state: State) -> Iterator[tuple[str, State]]:
         if state.done == len(self.steps):

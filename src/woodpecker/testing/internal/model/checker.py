@@ -4,12 +4,12 @@ A model is any object with the methods of ``Model``. Its states are hashable val
 changed; equal means the same. Whatever may happen next (a message arrives, is lost, arrives again; a
 process crashes; somebody decides) is one *move*. A message that may be lost, late or repeated costs no
 state if the model lets it arrive in any later state: *sent for ever, delivered at will*.
+A subclass of ``Model`` inherits defaults for ``canonical`` and ``tell``.
 
-    class Counter:
+    class Counter(Model[int]):
         def starts(self): return [0]
         def moves(self, state): return [("add", state + 1)] if state < 3 else []
         def fault(self, state): return "three!" if state == 3 else None
-        def canonical(self, state): return state
         def tell(self, before, move, after): return f"{move}: {before} -> {after}"
 
     print(explore(Counter()).told())
@@ -59,9 +59,11 @@ class Model(Protocol[State]):
 
     def canonical(self, state: State) -> State:
         """The one that stands for all states of the same meaning; ``state`` itself if there are none."""
+        return state
 
     def tell(self, before: State, move: Any, after: State) -> str:
         """The move, as a line of a story."""
+        return str(move)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from woodpecker.streaming.core.election import REFUSALS, may_stand_early
 from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 SESSION_MS = 1.0
 Pair = tuple[int, int]
@@ -72,7 +72,7 @@ def judged_always(*seen: Any, **facts: Any) -> bool:
     return may_stand_early(*seen, **(facts | {"since_early_ms": SESSION_MS}))
 
 
-class HearingModel:
+class HearingModel(Model[State]):
     """``count`` members, of which ``0`` leads at first; at most one dies."""
 
     def __init__(self, count: int, *, rules: Rules = RULES) -> None:
@@ -81,9 +81,6 @@ class HearingModel:
 
     def starts(self) -> list[State]:
         return [State(alive=(True,) * self.count, early=(0,) * self.count)]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def fault(self, state: State) -> str | None:
         return "one deposes leaders again and again" if max(state.early) > 1 else None

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from woodpecker.core.joining import Answer, MemberPresence, standing
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 NOBODY = -1
 SESSION_MS = 1.0
@@ -83,7 +83,7 @@ class Rules:
 RULES = Rules()
 
 
-class JoiningModel:
+class JoiningModel(Model[State]):
     """``count`` processes, all with the same name."""
 
     def __init__(self, count: int, *, is_loopback: bool, rules: Rules = RULES) -> None:
@@ -93,9 +93,6 @@ class JoiningModel:
 
     def starts(self) -> list[State]:
         return [State((Process(),) * self.count)]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def fault(self, state: State) -> str | None:
         serving = [each for each in state.processes if each.phase is Phase.SERVES]

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from woodpecker.core.spares import may_overwrite
 from woodpecker.testing.internal.model import cases
+from woodpecker.testing.internal.model.checker import Model
 
 READERS = 2
 RENAME, COUNT, LEASE, WRITE = "renames", "counts names", "asks who has it open", "decides"
@@ -30,7 +31,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SparesModel:
+class SparesModel(Model[State]):
     """A mutant replaces the order or the rule."""
 
     steps: tuple[str, ...] = (RENAME, COUNT, LEASE, WRITE)
@@ -39,15 +40,9 @@ class SparesModel:
     def starts(self) -> list[State]:
         return [State()]
 
-    def canonical(self, state: State) -> State:
-        return state
-
     def fault(self, state: State) -> str | None:
         is_seen = state.readers or state.is_linked
         return "a reader or a backup sees other bytes" if state.is_overwritten and is_seen else None
-
-    def tell(self, before: State, move: Any, after: State) -> str:
-        return str(move)
 
     def moves(self, state: State) -> Iterator[tuple[str, State]]:
         if (state.has_old_name or state.is_linked) and state.readers < READERS:

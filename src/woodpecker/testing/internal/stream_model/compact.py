@@ -14,6 +14,7 @@ from typing import NamedTuple
 from woodpecker.streaming.core import topic_attributes
 from woodpecker.streaming.core.topic_attributes import POLICY, PREFIX, RETENTION, Attributes
 from woodpecker.testing.internal.model import cases
+from woodpecker.testing.internal.model.checker import Model
 
 Stored = tuple[Attributes, int | None]
 
@@ -49,7 +50,7 @@ class Rules:
 RULES = Rules()
 
 
-class CompactModel:
+class CompactModel(Model[State]):
     """One topic under ``rules``."""
 
     def __init__(self, rules: Rules = RULES) -> None:
@@ -57,9 +58,6 @@ class CompactModel:
 
     def starts(self) -> list[State]:
         return [State((COMPACT, 2), 2, may_delete=False), State((DELETE, 2), 2, may_delete=True)]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def tell(self, before: State, move: str, after: State) -> str:
         return f"{move}   [record {after.record}, age in the log {after.log_age_s}]"

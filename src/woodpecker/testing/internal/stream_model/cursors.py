@@ -24,7 +24,7 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.retention import trim_point
 from woodpecker.streaming.core.values import ANYTHING, Position
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 FOREVER = 1 << 40
 START = Position(0, low=0)
@@ -136,7 +136,7 @@ class Setup:
         )
 
 
-class CursorModel:
+class CursorModel(Model[State]):
     """A world of ``setup`` under ``rules``."""
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
@@ -160,9 +160,6 @@ class CursorModel:
                 resets=self.setup.resets,
             )
         ]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def tell(self, before: State, move: Any, after: State) -> str:
         record = after.record

@@ -17,6 +17,7 @@ from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Body, Crea
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model import cases
+from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs
 
 LIMIT = 1 << 40
@@ -63,7 +64,7 @@ class Rules:
 RULES = Rules()
 
 
-class ReadModel:
+class ReadModel(Model[tuple[int, int]]):
     """All logs of up to ``batches`` batches."""
 
     def __init__(self, batches: int, rules: Rules = RULES) -> None:
@@ -78,9 +79,6 @@ class ReadModel:
         for body, vcid in bodies:
             log = self._control(log, body, vcid)
         return [(log, 0)]
-
-    def canonical(self, state: tuple[int, int]) -> tuple[int, int]:
-        return state
 
     def tell(self, before: Any, move: Any, after: Any) -> str:
         return " ".join(map(str, move))

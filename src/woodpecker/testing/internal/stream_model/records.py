@@ -21,7 +21,7 @@ from woodpecker.streaming.core.kafka_admission import Again, validate_records
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs
 
 FOREVER = 1 << 40
@@ -124,7 +124,7 @@ class Setup:
         )
 
 
-class RecordsModel:
+class RecordsModel(Model[State]):
     """A world of ``setup`` under ``rules``."""
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
@@ -149,9 +149,6 @@ class RecordsModel:
                 refusals=self.setup.refusals,
             )
         ]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def tell(self, before: State, move: Any, after: State) -> str:
         return f"{' '.join(map(str, move))}   [log ends at {self.logs.end(after.log)}]"

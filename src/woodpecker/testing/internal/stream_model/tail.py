@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from woodpecker.streaming.core.batch_meta import BatchMeta, Null, StreamColumn
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 COLUMN = StreamColumn(term=1, limit=1 << 40, low=0, body=Null())
 CATCH_UP = -1
@@ -73,7 +73,7 @@ class Rules:
 RULES = Rules()
 
 
-class TailModel:
+class TailModel(Model[State]):
     """A reader of ``batches`` batches."""
 
     def __init__(self, batches: int, rules: Rules = RULES) -> None:
@@ -82,9 +82,6 @@ class TailModel:
 
     def starts(self) -> list[State]:
         return [State(0, 0, 0, 0, CATCH_UP)]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def fault(self, state: State) -> str | None:
         return None

@@ -31,7 +31,7 @@ from woodpecker.streaming.core.assignment import (
 from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 NEVER = float("inf")
 NOTHING_DUE = Timing(session_ttl_ms=NEVER, release_timeout_ms=NEVER, open_stall_ms=NEVER)
@@ -126,7 +126,7 @@ class World(NamedTuple):
 Step = tuple[str, World]
 
 
-class AssignmentModel:
+class AssignmentModel(Model[World]):
     """Generates the moves of pchannel assignment for the model checker, and checks each state.
 
     ``setup`` sets the size of the model, and ``rules`` are the rules in force.
@@ -158,9 +158,6 @@ class AssignmentModel:
         return state._replace(
             asked=frozenset(asked), released=frozenset(released), late=frozenset(late)
         )
-
-    def tell(self, before: World, move: str, after: World) -> str:
-        return move
 
     def fault(self, state: World) -> str | None:
         terms = [term for term, _, _ in state.owners]

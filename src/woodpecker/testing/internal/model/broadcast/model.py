@@ -14,6 +14,7 @@ from typing import NamedTuple
 from woodpecker.streaming.core import broadcasts
 from woodpecker.streaming.core.broadcasts import Deposed
 from woodpecker.streaming.core.records import Counters
+from woodpecker.testing.internal.model.checker import Model
 
 KEYS = ("a", "b")
 TOMBSTONE = "tombstone"
@@ -93,7 +94,7 @@ class World(NamedTuple):
 Step = tuple[str, World]
 
 
-class BroadcastModel:
+class BroadcastModel(Model[World]):
     """Generates the moves of broadcasts for the model checker, and checks each state.
 
     ``setup`` sets the size of the model, and ``rules`` are the rules in force.
@@ -109,12 +110,6 @@ class BroadcastModel:
         yield World(
             records=(("", ""),) * (self._setup.numbers + 1), logs=(Log(),) * self._setup.logs
         )
-
-    def canonical(self, state: World) -> World:
-        return state
-
-    def tell(self, before: World, move: str, after: World) -> str:
-        return move
 
     def fault(self, state: World) -> str | None:
         for log in state.logs:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from woodpecker.core import file_rules
 from woodpecker.core.file_rules import ENDS, UNIT_BYTES, Act, Position, Step
 from woodpecker.core.ids import State
+from woodpecker.testing.internal.model.checker import Model
 
 Move = tuple[str, "World"]
 NOBODY, WRITER, SEALER = "", "writer", "sealer"
@@ -111,7 +112,7 @@ class World(NamedTuple):
     is_destroyed: bool = False  # the sealed object was written over
 
 
-class FileModel:
+class FileModel(Model[World]):
     """Generates the moves of ``file`` mode for the model checker, and checks each state.
 
     ``setup`` sets the size of the model, and ``rules`` are the rules in force.
@@ -125,12 +126,6 @@ class FileModel:
 
     def starts(self) -> Iterable[World]:
         yield World(takers=(Taker(),) * self._setup.takers)
-
-    def canonical(self, state: World) -> World:
-        return state
-
-    def tell(self, before: World, move: str, after: World) -> str:
-        return move
 
     def moves(self, state: World) -> Iterator[Move]:
         yield from self._writer(state)

@@ -29,7 +29,7 @@ from woodpecker.core.ids import State
 from woodpecker.core.manifest import Anchor, Manifest, Options, Sealed
 from woodpecker.core.retention import droppable
 from woodpecker.core.transitions import check
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.model.manifest.state import (
     RULES,
     STALE,
@@ -58,7 +58,7 @@ ENDED = "ended"
 """Where an actor stops that has done its part, was fenced, or was refused."""
 
 
-class ManifestModel:
+class ManifestModel(Model[World]):
     """Generates the changes of a manifest for the model checker, and checks each state.
 
     ``setup`` says who takes part, and ``rules`` are the rules in force.
@@ -94,9 +94,6 @@ class ManifestModel:
         sent = frozenset(Sent(0, m.after) for m in state.sent if m.version == state.version)
         landed = frozenset(Sent(STALE, message.after) for message in state.landed) & awaited
         return state._replace(actors=actors, version=0, sent=sent, landed=landed)
-
-    def tell(self, before: World, move: str, after: World) -> str:
-        return move
 
     def moves(self, state: World) -> Iterator[Move]:
         for index, actor in enumerate(state.actors):

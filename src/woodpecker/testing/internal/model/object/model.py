@@ -13,7 +13,7 @@ from functools import cache
 from woodpecker.core import fence_walk as walk
 from woodpecker.core import object_append as write
 from woodpecker.core.ids import State
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.model.object.rules import (
     BLOCK,
     FREE,
@@ -32,7 +32,7 @@ from woodpecker.testing.internal.model.object.rules import (
 Step = tuple[str, World]  # a move in words, and the world after it
 
 
-class ObjectModel:
+class ObjectModel(Model[World]):
     """Generates the moves of ``object`` mode for the model checker, and checks each state.
 
     ``setup`` sets the size of the model, and ``rules`` are the rules in force.
@@ -48,12 +48,6 @@ class ObjectModel:
 
     def starts(self) -> Iterable[World]:
         yield World(takers=(Taker(),) * self._setup.takers)
-
-    def canonical(self, state: World) -> World:
-        return state
-
-    def tell(self, before: World, move: str, after: World) -> str:
-        return move
 
     def moves(self, state: World) -> Iterator[Step]:
         yield from self._writer(state)

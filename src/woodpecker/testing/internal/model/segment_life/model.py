@@ -25,7 +25,7 @@ from woodpecker.core.segment_life import (
     Wanted,
     step,
 )
-from woodpecker.testing.internal.model.checker import Broken
+from woodpecker.testing.internal.model.checker import Broken, Model
 
 TIMEOUT = 2  # an append may wait for so many waits of the driver
 NONE, EMPTY, NEARLY_FULL, FULL, OVERGROWN, TOO_LARGE = range(-1, 5)  # sizes of the open segment
@@ -71,7 +71,7 @@ class Rules:
 RULES = Rules()
 
 
-class SegmentModel:
+class SegmentModel(Model[World]):
     """``may_fail``: a block or a CAS may fail for good; without it, whatever waits must be able to get through."""
 
     def __init__(self, *, may_fail: bool, rules: Rules = RULES) -> None:
@@ -80,9 +80,6 @@ class SegmentModel:
 
     def starts(self) -> list[World]:
         return [World()]
-
-    def canonical(self, state: World) -> World:
-        return state
 
     def fault(self, _state: World) -> str | None:
         return None  # what breaks a rule is a move

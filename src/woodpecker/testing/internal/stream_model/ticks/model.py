@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from woodpecker.streaming.core.ticks import Ticks, next_limit, start_of_term
+from woodpecker.testing.internal.model.checker import Model
 
 STEP = 2  # of the limit
 
@@ -79,7 +80,7 @@ class Setup:
         )
 
 
-class TicksModel:
+class TicksModel(Model[State]):
     """A world of ``setup`` under ``rules``."""
 
     def __init__(self, setup: Setup, rules: Rules = RULES) -> None:
@@ -91,9 +92,6 @@ class TicksModel:
         return [
             State(log=(), token=0, owners=owners, terms=self.setup.terms, times=self.setup.times)
         ]
-
-    def canonical(self, state: State) -> State:
-        return state
 
     def tell(self, before: State, move: Any, after: State) -> str:
         return f"{' '.join(map(str, move))}   [log: {[tuple(batch)[:2] for batch in after.log]}]"
