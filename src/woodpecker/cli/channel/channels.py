@@ -286,9 +286,6 @@ def delete(
         except NotFound:
             if not missing_ok:
                 raise
-        if session.is_json:
-            print_json({"name": name, "deleted": True})
-        else:
-            print(f"channel {name} is deleted")
+        session.report({"name": name, "deleted": True}, f"channel {name} is deleted")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)

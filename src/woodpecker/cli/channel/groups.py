@@ -120,10 +120,7 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
     session: Session = ctx.obj
     session.writable()
     _with_admin(session, kafka, lambda admin: admin.delete(group))
-    if session.is_json:
-        print_json({"group": group, "deleted": True})
-    else:
-        print(f"group {one_line(group)} is deleted")
+    session.report({"group": group, "deleted": True}, f"group {one_line(group)} is deleted")
 
 
 def _with_admin(

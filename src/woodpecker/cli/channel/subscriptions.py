@@ -121,10 +121,10 @@ def reset(
         return await channel.reset_subscription(cursor, start_of(position, "POSITION"))
 
     place = with_streaming(session, work)
-    if session.is_json:
-        print_json({"cursor": cursor, "seq": place.seq, "index": place.index})
-    else:
-        print(f"subscription {cursor} goes on from seq {place.seq}.{place.index}")
+    session.report(
+        {"cursor": cursor, "seq": place.seq, "index": place.index},
+        f"subscription {cursor} goes on from seq {place.seq}.{place.index}",
+    )
 
 
 def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
@@ -136,10 +136,7 @@ def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
         await (await client.open_channel(name)).delete_subscription(cursor)
 
     with_streaming(session, work)
-    if session.is_json:
-        print_json({"cursor": cursor, "deleted": True})
-    else:
-        print(f"subscription {cursor} is deleted")
+    session.report({"cursor": cursor, "deleted": True}, f"subscription {cursor} is deleted")
 
 
 async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float) -> dict[str, Any]:

@@ -220,10 +220,7 @@ def cancel_drain(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> Non
         return NodeState.ACTIVE
 
     state = _with_nodes(session, work)
-    if session.is_json:
-        print_json({"node": node, "state": state})
-    else:
-        print(f"node {node} is {state}")
+    session.report({"node": node, "state": state}, f"node {node} is {state}")
 
 
 def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
@@ -238,10 +235,7 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
                 await nodes.records.forget(node)
 
     _with_nodes(session, work)
-    if session.is_json:
-        print_json({"node": node, "state": NodeState.FORGOTTEN})
-    else:
-        print(f"node {node} is forgotten")
+    session.report({"node": node, "state": NodeState.FORGOTTEN}, f"node {node} is forgotten")
 
 
 def _with_nodes(

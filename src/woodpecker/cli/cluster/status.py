@@ -277,10 +277,7 @@ def mode(
         return promise([kind], len(cluster.answering))
 
     said = session.with_client(work)
-    if session.is_json:
-        print_json({"mode": wanted, "promise": said})
-    else:
-        print(f"mode {wanted}: {said}")
+    session.report({"mode": wanted, "promise": said}, f"mode {wanted}: {said}")
 
 
 def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
@@ -388,7 +385,4 @@ def upgrade(ctx: typer.Context) -> None:
             raise InvalidRequest(error.refusal.message) from None
 
     level = session.with_client(work)
-    if session.is_json:
-        print_json({"features": level})
-    else:
-        print(f"the store is at feature level {level}")
+    session.report({"features": level}, f"the store is at feature level {level}")

@@ -194,10 +194,7 @@ def renew_secret(ctx: typer.Context) -> None:
         await note(client, text)
 
     session.with_client(work)
-    if session.is_json:
-        print_json({"done": text})
-    else:
-        print(text)
+    session.report({"done": text}, text)
 
 
 def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
@@ -225,7 +222,4 @@ def change(ctx: typer.Context, decide: Callable[[Rules], Rules], text: str) -> N
         await note(client, text)
 
     session.with_client(work)
-    if session.is_json:
-        print_json({"done": text})
-    else:
-        print(text)
+    session.report({"done": text}, text)

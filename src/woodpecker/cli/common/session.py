@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from woodpecker.cli.common.exits import Terminated
+from woodpecker.cli.common.output import print_json
 from woodpecker.config import Config, Value, load
 from woodpecker.errors import InvalidRequest
 
@@ -61,6 +62,13 @@ class Session:
             tls_key=text("tls_key"),
             zone=text("zone"),
         )
+
+    def report(self, value: object, text: str) -> None:
+        """Print a command's result: ``value`` if the output is JSON, and otherwise ``text``."""
+        if self.is_json:
+            print_json(value)
+        else:
+            print(text)
 
     def with_flags(self, flags: Mapping[str, Value]) -> Session:
         """The same with flags of one command; they win over the global ones."""

@@ -88,10 +88,9 @@ def delete(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
     async def work(client: Client) -> None:
         await _check_free(client, name)
         await (await _find(client, await client.open_log(name), cursor)).delete()
-        if session.is_json:
-            print_json({"cursor": cursor, "deleted": True})
-        else:
-            print(f"cursor {cursor} of log {name} is deleted")
+        session.report(
+            {"cursor": cursor, "deleted": True}, f"cursor {cursor} of log {name} is deleted"
+        )
 
     session.with_client(work)
 

@@ -71,10 +71,10 @@ def create(
         log = await client.create_log(
             name, exist_ok=exist_ok, attributes=_attributes(attribute), **wanted
         )
-        if session.is_json:
-            print_json({"name": log.name, "log_id": log.log_id})
-        else:
-            print(f"log {log.name} is there, in {client.environment.url}")
+        session.report(
+            {"name": log.name, "log_id": log.log_id},
+            f"log {log.name} is there, in {client.environment.url}",
+        )
 
     session.with_client(work, creates=True)
 
@@ -265,10 +265,10 @@ def end(ctx: typer.Context, name: Name) -> None:
         return await log.end()
 
     next_seq = session.with_log(name, work)
-    if session.is_json:
-        print_json({"name": name, "next_seq": next_seq})
-    else:
-        print(f"log {name} has ended with {next_seq} as its next seq")
+    session.report(
+        {"name": name, "next_seq": next_seq},
+        f"log {name} has ended with {next_seq} as its next seq",
+    )
 
 
 def delete(
@@ -291,10 +291,7 @@ def delete(
         await client.delete_log(name, force=force)
 
     session.with_client(work)
-    if session.is_json:
-        print_json({"name": name, "deleted": True})
-    else:
-        print(f"log {name} is deleted")
+    session.report({"name": name, "deleted": True}, f"log {name} is deleted")
 
 
 def _attributes(pairs: list[str] | None) -> dict[str, str]:

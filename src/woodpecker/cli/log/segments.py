@@ -110,10 +110,10 @@ def fence(
         return (await log.recover()).next_seq
 
     next_seq = session.with_log(name, work)
-    if session.is_json:
-        print_json({"name": name, "next_seq": next_seq})
-    else:
-        print(f"log {name} has no writer and no open segment; its next seq is {next_seq}")
+    session.report(
+        {"name": name, "next_seq": next_seq},
+        f"log {name} has no writer and no open segment; its next seq is {next_seq}",
+    )
 
 
 def seal(ctx: typer.Context, name: Name) -> None:
@@ -126,12 +126,10 @@ def seal(ctx: typer.Context, name: Name) -> None:
         return await seal_log(client.environment, name)
 
     count = session.with_client(work)
-    if session.is_json:
-        print_json({"name": name, "sealed": count})
-    else:
-        print(
-            f"log {name}: {count} segments sealed now; none is left that is closed and not sealed"
-        )
+    session.report(
+        {"name": name, "sealed": count},
+        f"log {name}: {count} segments sealed now; none is left that is closed and not sealed",
+    )
 
 
 async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, Segment]:
