@@ -59,6 +59,14 @@ class Recorder:
             value=value if isinstance(value, int) else None,
         )
 
+    def resolved(self, item: Item, answer: int | WoodpeckerError) -> None:
+        """Record what ``LogWriter.resolve`` answered about one item."""
+        number = self.call("resolve", items=[item])
+        if isinstance(answer, int):
+            self.ok(number, answer)
+        else:
+            self.failed(number, answer)
+
     def gave_up(self, number: int) -> None:
         """The caller did not wait for an answer: what became of it stays open."""
         self._return(number, "unknown", error="cancelled", value=None)

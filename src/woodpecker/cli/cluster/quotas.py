@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.cluster.users import change
+from woodpecker.cli.cluster.users import change, load_rules
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
@@ -14,7 +14,6 @@ from woodpecker.cli.log.plan import parse_size
 from woodpecker.errors import NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
     from woodpecker.streaming.core.access import Quota, Rules
 
 Names = Annotated[
@@ -65,13 +64,7 @@ def remove(ctx: typer.Context, names: Names) -> None:
 def list_quotas(ctx: typer.Context) -> None:
     """List quotas."""
     session: Session = ctx.obj
-
-    async def work(client: Client) -> Rules:
-        from woodpecker.app.streaming import access_of
-
-        return await access_of(client).load()
-
-    quotas = session.with_client(work, reads=True).quotas
+    quotas = session.with_client(load_rules, reads=True).quotas
     if session.is_json:
         print_json([_facts(names, quota) for names, quota in quotas.items()])
         return

@@ -112,7 +112,7 @@ def _tell(text: str, rules: Rules) -> None:
 def list_users(ctx: typer.Context) -> None:
     """List users, their keys and grants."""
     session: Session = ctx.obj
-    rules = session.with_client(_load, reads=True)
+    rules = session.with_client(load_rules, reads=True)
     if session.is_json:
         print_json([_facts(user) for user in rules.users.values()])
         return
@@ -128,7 +128,8 @@ def list_users(ctx: typer.Context) -> None:
     print_table(("user", "keys", "certificate", "grants"), rows)
 
 
-async def _load(client: Client) -> Rules:
+async def load_rules(client: Client) -> Rules:
+    """Read the users and quotas of the store."""
     from woodpecker.app.streaming import access_of
 
     return await access_of(client).load()

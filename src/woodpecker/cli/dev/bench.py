@@ -29,6 +29,15 @@ app = Group(
 Quick: TypeAlias = Annotated[
     bool, typer.Option("--quick", help="take less than a minute; less exact")
 ]
+Pairs: TypeAlias = Annotated[
+    int | None, typer.Option(min=1, help="measurements, each of Woodpecker and of the limit")
+]
+EntryRates: TypeAlias = Annotated[
+    list[float] | None, typer.Option(metavar="N", help="entries/s, open loop")
+]
+MessageRates: TypeAlias = Annotated[
+    list[float] | None, typer.Option(metavar="N", help="messages/s, open loop")
+]
 
 
 @app.command("append")
@@ -40,12 +49,8 @@ def append(
         list[str] | None, typer.Option(metavar="many|submit", help="append_many, or submit")
     ] = None,
     in_flight: Annotated[list[int] | None, typer.Option(metavar="N", help="waiting tasks")] = None,
-    rate: Annotated[
-        list[float] | None, typer.Option(metavar="N", help="entries/s, open loop")
-    ] = None,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="measurements, each of Woodpecker and of the limit")
-    ] = None,
+    rate: EntryRates = None,
+    pairs: Pairs = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     background: Annotated[
         bool, typer.Option("--background", help="seal full segments meanwhile")
@@ -85,9 +90,7 @@ def read(
     run: Run,
     size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of an entry")] = None,
     volume: Annotated[int | None, typer.Option(metavar="BYTES", help="written, then read")] = None,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="measurements, each of Woodpecker and of the limit")
-    ] = None,
+    pairs: Pairs = None,
     quick: Quick = False,
 ) -> None:
     """Catching up on sealed segments: as batches, payloads and entries."""
@@ -198,9 +201,7 @@ def peers(
     pulsar: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="a broker")] = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="of an entry")] = 1024,
     in_flight: Annotated[list[int] | None, typer.Option(metavar="N", help="waiting tasks")] = None,
-    rate: Annotated[
-        list[float] | None, typer.Option(metavar="N", help="entries/s, open loop")
-    ] = None,
+    rate: EntryRates = None,
     pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     quick: Quick = False,
@@ -230,9 +231,7 @@ def peers(
 def kafka(
     run: Run,
     size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of a message")] = None,
-    rate: Annotated[
-        list[float] | None, typer.Option(metavar="N", help="messages/s, open loop")
-    ] = None,
+    rate: MessageRates = None,
     pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     quick: Quick = False,
@@ -254,9 +253,7 @@ def kafka(
 @measuring
 def stream(
     run: Run,
-    rate: Annotated[
-        list[float] | None, typer.Option(metavar="N", help="messages/s, open loop")
-    ] = None,
+    rate: MessageRates = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="of a message")] = 1024,
     nats: Annotated[
         bool, typer.Option(help="also measure NATS JetStream, if it is installed")
@@ -302,9 +299,7 @@ def console(
 @measuring
 def targets(
     run: Run,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="measurements, each of Woodpecker and of the limit")
-    ] = None,
+    pairs: Pairs = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     quick: Quick = False,
 ) -> None:

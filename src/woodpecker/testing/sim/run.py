@@ -79,7 +79,7 @@ def run_seed(
         except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
             world.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
-            world.fail("errors", _complaint(complaint))
+            world.fail("errors", complaint_text(complaint))
         result.violations = [str(violation) for violation in world.failures]
         result.injected = Counter({str(f): n for f, n in world.injected.items()})
         result.coverage = +world.coverage
@@ -90,7 +90,7 @@ def run_seed(
     return result
 
 
-def _complaint(context: dict[str, Any]) -> str:
+def complaint_text(context: dict[str, Any]) -> str:
     """What the loop's handler was told: an exception that nobody took."""
     error = context.get("exception")
     text = "".join(traceback.format_exception(error)) if error is not None else ""
@@ -201,7 +201,7 @@ class Show:
         self._roles[machine.name] = role, log, number
         self._world.say("world", f"{machine} starts")
         delay_s = self._rng.random() * 0.3
-        machine.task = machine.process.start(_after(delay_s, actor.main()), "main")
+        machine.task = machine.process.start(run_after(delay_s, actor.main()), "main")
 
     def _replace(self, machine: Machine) -> None:
         """Somebody died: the next life of its slot begins a little later."""
@@ -272,7 +272,8 @@ class Show:
         return True
 
 
-async def _after(delay_s: float, work: Coroutine[Any, Any, None]) -> None:
+async def run_after(delay_s: float, work: Coroutine[Any, Any, None]) -> None:
+    """Wait for ``delay_s`` seconds, and then run ``work``."""
     await asyncio.sleep(delay_s)
     await work
 

@@ -175,11 +175,7 @@ class WriterRole(Role):
             item = self._given.get(seq)
             if item is None:
                 continue  # of a batch or append, whose seqs nobody was told
-            number = self.recorder.call("resolve", items=[item])
-            if isinstance(answer, int):
-                self.recorder.ok(number, answer)
-            else:
-                self.recorder.failed(number, answer)
+            self.recorder.resolved(item, answer)
 
     # --- exactly once ---
 

@@ -200,11 +200,7 @@ class WriterRole:
             item = self._given.get(seq)
             if item is None:
                 continue  # of a batch or append, whose seqs nobody was told
-            number = self._recorder.call("resolve", items=[item])
-            if isinstance(answer, int):
-                self._recorder.ok(number, answer)
-            else:
-                self._recorder.failed(number, answer)
+            self._recorder.resolved(item, answer)
 
 
 def held(writer: LogWriter) -> int:

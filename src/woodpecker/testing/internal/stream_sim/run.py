@@ -23,7 +23,7 @@ from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Tow
 from woodpecker.testing.internal.stream_sim.users import FINISHES, USERS
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
-from woodpecker.testing.sim.run import Result
+from woodpecker.testing.sim.run import Result, complaint_text, run_after
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault
 from woodpecker.testing.sim.world import Machine
@@ -55,19 +55,13 @@ def run_stream_seed(seed: int, *, write: Callable[[str], object] | None = None) 
         except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
             town.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
-            town.fail("errors", _complaint(complaint))
+            town.fail("errors", complaint_text(complaint))
         result.violations = [str(violation) for violation in town.failures]
         result.injected = Counter({str(fault): count for fault, count in town.injected.items()})
         result.coverage = +town.coverage
         result.virtual_s = loop.time()
     result.cpu_s = time.process_time() - began_s
     return result
-
-
-def _complaint(context: dict[str, Any]) -> str:
-    error = context.get("exception")
-    text = "".join(traceback.format_exception(error)) if error is not None else ""
-    return f"{context.get('message')}\n{text}"
 
 
 class Show:
@@ -138,7 +132,7 @@ class Show:
         else:
             work = USERS[slot[0]](town, machine, self._channels[slot]).main()
         town.say("world", f"{machine} starts")
-        machine.task = machine.process.start(_after(self._rng.random() * 0.3, work), "main")
+        machine.task = machine.process.start(run_after(self._rng.random() * 0.3, work), "main")
         machine.task.add_done_callback(lambda task: self._ended(machine, task))
 
     def _ended(self, machine: Machine, task: asyncio.Task[None]) -> None:
@@ -272,11 +266,6 @@ class Show:
                 return False
             await asyncio.sleep(0.5)
         return True
-
-
-async def _after(delay_s: float, work: Coroutine[Any, Any, None]) -> None:
-    await asyncio.sleep(delay_s)
-    await work
 
 
 def _stack(machine: Machine) -> str:
