@@ -69,7 +69,6 @@ class SegmentChain:
         self._env = env
         self._name = name
         self._learn(taken.manifest)
-        self._register = taken.register
         self._open: _Open | None = None
         self.current: SegmentWriter | None = None
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll

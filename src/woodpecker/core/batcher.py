@@ -62,11 +62,6 @@ class Draft:
         """The number of entries, which is 0 for a block with only control records."""
         return len(self.payloads)
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether there is nothing to write at all."""
-        return not self.payloads and not self.controls
-
 
 def may_cut(
     *,

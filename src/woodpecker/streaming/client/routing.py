@@ -66,7 +66,6 @@ class Routing:
         self._watchers: dict[int, OnMap] = {}
         self._numbers = count()
         self._reported: dict[tuple[str, int], None] = {}
-        self._stream: Stream[DiscoverUp, object] | None = None
         self._reports: asyncio.Queue[Report] = asyncio.Queue(REPORTS)
         self._task: asyncio.Task[None] | None = None
 

@@ -84,11 +84,6 @@ class BroadcastManager:
         self._appends = asyncio.Semaphore(APPENDS_AT_ONCE)
         self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
 
-    @property
-    def locks(self) -> Locks:
-        """The resource locks that broadcasts hold or wait for."""
-        return self._locks
-
     def states(self) -> Counter[str]:
         """Count the broadcasts by state. Those that have not begun count as "waiting"."""
         records = [task.record for task in self._tasks.values()]

@@ -300,11 +300,6 @@ class FrameCodec:
             self._gets[field.name] = get
             self._numbers[field.name] = field.number
 
-    @property
-    def kinds(self) -> set[type[Any]]:
-        """The frames of this direction."""
-        return set(self._puts)
-
     def encode(self, frame: Any) -> bytes:
         """On the wire."""
         message: Any = self.message()

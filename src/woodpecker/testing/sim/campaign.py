@@ -156,7 +156,6 @@ def run_many(
     kind: str = "any",
     jobs: int = 1,
     mutant: str = "",
-    stop_at_failure: bool = False,
     seconds: float | None = None,
     say: Callable[[str], object] = lambda _: None,
 ) -> Campaign:
@@ -170,8 +169,6 @@ def run_many(
         campaign.add(result)
         if not result.is_good:
             say(told(result, kind, mutant))
-            if stop_at_failure:
-                break
         if seconds is not None and time.monotonic() - began_s > seconds:
             break
     campaign.seconds = time.monotonic() - began_s
