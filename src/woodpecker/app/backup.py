@@ -7,8 +7,8 @@ Logs are read one after another while others write, so the records may be ahead 
 it. The set of channels and broadcasts is read before the logs. Counters whose values must never be
 used twice are read after them. Anything created in between is not part of the backup.
 
-The log of a pchannel is held while it is copied (L33), and the file is then checked for a
-checkpoint (C45).
+The log of a pchannel is held while it is copied [L33], and the file is then checked for a
+checkpoint [C45].
 """
 
 from __future__ import annotations

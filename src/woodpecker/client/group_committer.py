@@ -376,7 +376,7 @@ class GroupCommitter:
     def strand(self) -> Sequence[InFlight]:
         """Ignore all further results of the blocks in flight, and return these blocks.
 
-        Their segment is about to be recovered as in a take-over, which decides their outcome (L7).
+        Their segment is about to be recovered as in a take-over, which decides their outcome [L7].
         """
         for sent in self._in_flight:
             sent.is_stranded = True

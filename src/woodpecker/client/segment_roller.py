@@ -218,7 +218,7 @@ class SegmentRoller:
         """Recover the open segment as a take-over would, as its blocks cannot be confirmed.
 
         This runs only once the next segment is ready. Nothing in the old segment is acknowledged
-        until it is closed (L7). Entries beyond its end are packed again and keep their seqs.
+        until it is closed [L7]. Entries beyond its end are packed again and keep their seqs.
         """
         if self._stranded is None:
             self._stranded = self._committer.strand()

@@ -3,7 +3,7 @@
 Members of a cluster find each other through records in the store. A record outlives its process, so
 a process that wants a name first probes the recorded address.
 
-A live process never loses its name to a member (C40). A response from that same process proves it
+A live process never loses its name to a member [C40]. A response from that same process proves it
 alive, and a refused connection proves it gone. If there is no response, the record is watched
 instead, because a live process rewrites it within a session. A loopback address may belong to
 another machine, so a refused connection proves nothing there. The name is then taken by a

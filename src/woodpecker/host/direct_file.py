@@ -70,7 +70,7 @@ class DataFile:
 
     @classmethod
     def open_to_overwrite(cls, path: Path) -> DataFile | None:
-        """Open a renamed file for reuse (L31).
+        """Open a renamed file for reuse [L31].
 
         If anybody may still see its old contents, delete it and return None.
 

@@ -47,7 +47,7 @@ _log = logging.getLogger("woodpecker.kafka")
 class RunningGroup:
     """Feeds one group's events and timers to the rules in order, while this member leads its log.
 
-    A generation is durable before any client hears of it (C6). The task ends when the group is
+    A generation is durable before any client hears of it [C6]. The task ends when the group is
     idle.
     """
 
@@ -148,7 +148,7 @@ class RunningGroup:
             self._limits_logged.add(error)
             _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
         if error in UNPROVEN:
-            # A replaced leader does not know which members its successor has admitted (C7).
+            # A replaced leader does not know which members its successor has admitted [C7].
             await self._retry(self.log.prove)
         future = self._calls.get(call)
         if future is not None and not future.done():

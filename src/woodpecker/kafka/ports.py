@@ -286,7 +286,7 @@ class Partition(Protocol):
     def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
         """Append a batch. The outcome is its base offset, once the batch is durable.
 
-        A duplicate gets the offset of the original (C4). Batches are written in the order of the
+        A duplicate gets the offset of the original [C4]. Batches are written in the order of the
         calls, and nothing is awaited before this returns. Each unresolved call holds its batch in
         memory, so the caller must limit them for each connection.
 
@@ -323,7 +323,7 @@ class Partition(Protocol):
         """Return the log start offset, which is the first offset that is retained."""
 
     async def end_offset(self) -> int:
-        """Return the high watermark after proving that no newer leader has passed it (C30)."""
+        """Return the high watermark after proving that no newer leader has passed it [C30]."""
 
     async def find_time(self, time_ms: int) -> TimedOffset | None:
         """Return the first retained record whose create time is ``time_ms`` or later.
@@ -366,7 +366,7 @@ class GroupLog(Protocol):
 
     @property
     def groups(self) -> Mapping[str, Group]:
-        """The groups as written so far. Call ``prove`` before reporting one as missing (C7)."""
+        """The groups as written so far. Call ``prove`` before reporting one as missing [C7]."""
 
     async def prove(self) -> None:
         """Prove that this member led the log after the call began and ``groups`` is durable."""
@@ -378,7 +378,7 @@ class GroupLog(Protocol):
         """
 
     async def record(self, group: str, generation: Generation) -> None:
-        """Store a generation of the group. No client may learn of it before this returns (C6)."""
+        """Store a generation of the group. No client may learn of it before this returns [C6]."""
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets, or the whole group if ``vcids`` is None."""

@@ -352,7 +352,7 @@ class NodeMaintenance:
             self._failures.pop(name, None)
 
     async def _let_go(self, manifest: Manifest, log_id: str) -> None:
-        """Raise the log's floor to release the copies that nobody needs any more (L22)."""
+        """Raise the log's floor to release the copies that nobody needs any more [L22]."""
         held = self._holder.held_segments(log_id)
         floor = floor_of(manifest, log_id)
         if held and held[0].segment_id < floor:

@@ -57,7 +57,7 @@ class Writing:
 
     It holds no rules: ``core/replica.py`` decides how a copy changes and what the response is. Each
     request is validated, put in the journal and applied to the copy, and is answered once the
-    journal is synced (L17, L20).
+    journal is synced [L17] [L20].
 
     Args:
         appeared: called with a log when a copy of it is created or fenced here.
@@ -162,7 +162,7 @@ class Writing:
     # --- recovery ---
 
     def fence(self, request: Fence, _payload: memoryview, responder: Responder) -> None:
-        """Fence the segment on this node, and respond with a vote once that is synced (L20)."""
+        """Fence the segment on this node, and respond with a vote once that is synced [L20]."""
         target = request.target
         if len(request.token) > MAX_TOKEN_CHARS or not 0 <= request.epoch < MAX_NUMBER:
             raise InvalidRequest("a fence with an impossible epoch or token")

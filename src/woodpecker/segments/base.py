@@ -178,7 +178,7 @@ class SegmentStore(Protocol):
         """Fence an OPEN segment, find its end E, and make everything up to E durable.
 
         ``token`` identifies the writer that is taking over. This is idempotent, and several
-        processes may run it at once, because only the closing CAS fixes E (L4).
+        processes may run it at once, because only the closing CAS fixes E [L4].
 
         Raises:
             Unavailable(host or pid): the segment cannot be fenced from here.
@@ -224,7 +224,7 @@ class SegmentStore(Protocol):
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
         """Delete the blocks of a segment that is SEALED, trimmed, never opened or in a deleted log.
 
-        ``keep_fence`` keeps the end marks that stop a paused writer (L8). It is False only when the
+        ``keep_fence`` keeps the end marks that stop a paused writer [L8]. It is False only when the
         log was deleted at least 30 days ago. Idempotent. Raises: Unavailable.
         """
 

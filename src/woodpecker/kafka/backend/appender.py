@@ -38,7 +38,7 @@ class BatchAppender:
     """Validates and appends record batches in arrival order, for one leader on one event loop.
 
     A batch that the log has no room for waits here, and so do all batches after it. Nothing is
-    awaited between validating a batch and writing it, so the validation cannot go stale (C5).
+    awaited between validating a batch and writing it, so the validation cannot go stale [C5].
     """
 
     def __init__(self, leader: PchannelLeader) -> None:
@@ -158,10 +158,10 @@ class BatchAppender:
             sent.done.set_result(offset)
 
     async def _refuse_when_sure(self, sent: _Sent, refuse: Refuse) -> None:
-        """Refuse a batch once the writes that the refusal rests on are durable (C6).
+        """Refuse a batch once the writes that the refusal rests on are durable [C6].
 
         If the refusal rests on something missing from the fold, prove ownership first. A newer
-        leader may have it, and a replaced one must not report it as missing (C7).
+        leader may have it, and a replaced one must not report it as missing [C7].
         """
         refusal = refuse.refusal
         try:

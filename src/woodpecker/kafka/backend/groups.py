@@ -265,7 +265,7 @@ class LedGroups:
         """Return how many pchannels hold groups, or 0 if there are none yet.
 
         The number is fixed at the first call in the cluster, so that a group never moves to another
-        pchannel (C35).
+        pchannel [C35].
 
         Raises:
             WoodpeckerError: The metadata store failed.

@@ -19,7 +19,7 @@ class OffsetLocator:
 
     Attributes:
         ignores_age: The topic is compacted, so a retention age that is still in the log hides
-            nothing (C37).
+            nothing [C37].
     """
 
     def __init__(self, leader: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:

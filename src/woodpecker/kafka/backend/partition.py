@@ -127,7 +127,7 @@ class LedPartition:
         return await self._as_leader(self._locator.start)
 
     async def end_offset(self) -> int:
-        """Return the high watermark after a proof of ownership (C30). Raises: Refused."""
+        """Return the high watermark after a proof of ownership [C30]. Raises: Refused."""
         self._check()
         end = self._view.end
         await self._prove()
@@ -169,7 +169,7 @@ class LedPartition:
                         )
             if not found.batches:
                 break
-        # A newer leader may have such a record, so prove ownership before denying it (C7).
+        # A newer leader may have such a record, so prove ownership before denying it [C7].
         await self._leader.prove()
         return None
 

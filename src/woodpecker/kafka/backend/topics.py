@@ -132,7 +132,7 @@ class ChannelTopics:
         )
         head = await self._ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
-            # During an upgrade the coordinator may be too old to know the rule (C37).
+            # During an upgrade the coordinator may be too old to know the rule [C37].
             attributes, _ = repaired(head.attributes, head.retention_age_s)
             request = ChangeChannel(name=name, retention_age_s=0, attributes=attributes)
             head = await self._ask(request, f"change topic {name!r}")

@@ -185,7 +185,7 @@ class Appender:
         self.side.publish(0, start.seq)
 
     def append(self, block: PackedBlock) -> Step:
-        """Write one block by the steps of ``core/file_rules`` (L13) and return the outcome."""
+        """Write one block by the steps of ``core/file_rules`` [L13] and return the outcome."""
         for step, do in _STEPS:
             try:
                 if not do(self, block):

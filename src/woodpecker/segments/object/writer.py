@@ -104,7 +104,7 @@ class ObjectSegmentWriter:
         return future
 
     async def finish(self, end: End) -> None:
-        """Create the end mark at E + 1, so that nobody can add another block (L8)."""
+        """Create the end mark at E + 1, so that nobody can add another block [L8]."""
         if self._ended is not None:
             raise self._ended
         number = end.block + 1

@@ -329,7 +329,7 @@ class QuorumSegmentWriter:
 
     def acknowledged(self, pipe: Pipe, number: int) -> None:
         if pipe.index in self.pipeline.lost:
-            return  # a lost replica may have forgotten the block since (L24)
+            return  # a lost replica may have forgotten the block since [L24]
         self._advance(rules.Acked(member=pipe.index, number=number))
         if self.pipeline.lac >= self._first:
             self._release()

@@ -74,7 +74,7 @@ def manner_of(record: NodeRecord) -> Manner:
 class Joining:
     """Checks that a process may join the cluster, and claims a name for it.
 
-    It probes the recorded processes, so that no live process loses its name (C40). Use it on one
+    It probes the recorded processes, so that no live process loses its name [C40]. Use it on one
     event loop.
 
     Args:

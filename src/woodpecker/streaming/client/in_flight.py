@@ -185,7 +185,7 @@ class InFlightWindow:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether a batch after the hole was cut, so that the hole cannot be closed (C3).
+        """Whether a batch after the hole was cut, so that the hole cannot be closed [C3].
 
         That batch may still reach the leader under its old number. With a new number it could be
         written twice.

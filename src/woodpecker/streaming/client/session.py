@@ -255,7 +255,7 @@ class Session:
         return refusal
 
     def leave_hole(self) -> Refusal | None:
-        """Replace the session if it is stuck behind a hole in its sequence numbers (C3).
+        """Replace the session if it is stuck behind a hole in its sequence numbers [C3].
 
         Returns: the refusal that ends the producer if that is needed but unsafe, or else None.
         """

@@ -398,7 +398,7 @@ class BroadcastManager:
                 _abandon(task)
 
     async def _rebuild(self) -> None:
-        """Fence older coordinators, then take over their broadcasts in order of id (C26)."""
+        """Fence older coordinators, then take over their broadcasts in order of id [C26]."""
         await self._change(partial(_fenced, self._epoch))
         for number in self._counters.unfinished:
             await self._take_over(number)

@@ -170,7 +170,7 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
 def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
     """Check a batch that has no session. Return None if it may start one.
 
-    An id that was granted after every forgotten session has never written anything (C8).
+    An id that was granted after every forgotten session has never written anything [C8].
     """
     who = f"producer {asked.producer!r}"
     if asked.epoch > 0 or asked.grant_tick <= fold.sessions.forgotten_tick:

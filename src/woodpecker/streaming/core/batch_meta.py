@@ -82,7 +82,7 @@ class Trim(Struct, frozen=True, kw_only=True):
 
 
 class Grant(Struct, frozen=True, kw_only=True):
-    """Gives a named producer its next epoch, which is the seq of this batch (C9).
+    """Gives a named producer its next epoch, which is the seq of this batch [C9].
 
     It aborts the open transactions of the producer's older epochs.
     """
@@ -199,7 +199,7 @@ class StreamColumn(Struct, frozen=True, kw_only=True):
     Attributes:
         term: the term of the leader that wrote the batch.
         limit: ticks that are not in the log stay below this, until a batch with another limit is
-            acknowledged (C14).
+            acknowledged [C14].
         low: the first seq of the oldest transaction that was open before this batch, or else the
             batch's own first seq. Reading from there yields, complete, everything that is delivered
             at or after this batch.

@@ -58,7 +58,7 @@ def validate_records(
     if records.producer >= 0:
         found = _session(fold, vcid, records, tick, held_back)
         if isinstance(found, Again):
-            # A repeat gets its first result before any other check (C4).
+            # A repeat gets its first result before any other check [C4].
             return found
         if found is not None:
             return Refuse(refusal=found, rests_on=fold.next_seq)

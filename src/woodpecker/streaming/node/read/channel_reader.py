@@ -35,7 +35,7 @@ class ChannelReader:
 
     Args:
         read_from: The seq at which reading begins.
-        start: ``feed`` delivers nothing below this position (C16).
+        start: ``feed`` delivers nothing below this position [C16].
 
     Attributes:
         assembly: Holds the open transactions and the seq of the next batch.
@@ -61,7 +61,7 @@ class ChannelReader:
         return -1 if self._newest is None else self._newest.last_tick
 
     def attach(self) -> bool:
-        """Attach to the tail buffer, or return False if it does not reach back far enough (C18)."""
+        """Attach to the tail buffer, or return False if it does not reach back far enough [C18]."""
         self.slot = self._serving.tail.attach(self.assembly.next_seq)
         return self.slot is not None
 

@@ -6,7 +6,7 @@ tail buffer. When the buffer no longer reaches back to that place, a task reads 
 consumer can attach again. A slow consumer never delays producers or other consumers.
 
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
-other channels (C31). Otherwise a client that resumes from there would miss messages.
+other channels [C31]. Otherwise a client that resumes from there would miss messages.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Consumer:
             self._turn()
 
     def progress(self) -> Position | None:
-        """Return a position from which the client can resume, or None while messages wait (C31)."""
+        """Return a position from which the client can resume, or None while messages wait [C31]."""
         if self._held is not None or self._is_completing or self.is_ended:
             return None
         return self._serving.position if self._reader.is_at_tail else self._reader.assembly.next
@@ -328,7 +328,7 @@ class Consumer:
         await self._wake.wait()
 
     async def _complete(self, delivery: Delivery[LogBatch]) -> None:
-        """Read the missing batches of a delivery and send it. Progress waits meanwhile (C31)."""
+        """Read the missing batches of a delivery and send it. Progress waits meanwhile [C31]."""
         self._is_completing = True
         delivery = await self._reader.complete(delivery)
         self._is_completing = False
