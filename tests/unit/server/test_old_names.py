@@ -12,7 +12,7 @@ import pytest
     [
         ("woodpecker.logstore.service", "Ready Service ServiceSettings make_settings"),
         ("woodpecker.logstore.http", "HttpServer Look Page parse_address"),
-        ("woodpecker.app.streaming", "Process ProcessSettings Ready make_settings connect"),
+        ("woodpecker.app_streaming", "Process ProcessSettings Ready make_settings connect"),
     ],
 )
 def test_names_stay_where_they_were(module: str, names: str) -> None:
