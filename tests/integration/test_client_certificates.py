@@ -63,8 +63,9 @@ async def test_a_kafka_port_that_asks_for_nothing_keeps_working_with_warnings(se
     stranger = replace(lee, tls_cert=None, tls_key=None)
     assert await topics(address, stranger) == []
     assert SETTING in service.log
-    (need,) = json.loads(await cli("status", "--output", "json"))["needs"]
-    assert address in need["text"]
+    # Right after the start, status may also report channels that are still opening.
+    needs = json.loads(await cli("status", "--output", "json"))["needs"]
+    (need,) = [one for one in needs if address in one["text"]]
     assert SETTING in need["command"]
     host, port = service.address.split(":")
     assert "--client-certificates off" in await why_refused(host, int(port), stranger)

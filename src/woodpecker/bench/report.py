@@ -43,7 +43,7 @@ class Report:
     machine: str = field(default_factory=lambda: f"{platform.machine()}, {os.cpu_count()} cpus")
     python: str = field(default_factory=platform.python_version)
     format: int = FORMAT
-    build: str = ""  # of the interpreter, see bench.machine; "": an older report
+    build: str = ""  # of the interpreter, see host.machine; "": an older report
     loop: str = ""  # "asyncio" or "uvloop"
 
 
