@@ -112,5 +112,6 @@ class TestAlibabaOss(ForbiddingSuite):
     scheme = "oss"
 
 
+@pytest.mark.slow
 class TestTencentCos(ForbiddingSuite):
     scheme = "cos"

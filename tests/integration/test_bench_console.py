@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from woodpecker.bench import console
 from woodpecker.bench.target import open_target
+
+pytestmark = pytest.mark.slow
 
 
 async def test_each_row_is_measured_and_everything_is_ended(tmp_path) -> None:

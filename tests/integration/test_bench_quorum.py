@@ -23,6 +23,7 @@ def children() -> set[str]:
         return set(file.read().split())
 
 
+@pytest.mark.slow
 async def test_each_command_measures_nodes_and_ends_them(tmp_path):
     before = children()
     async with open_target(str(tmp_path), nodes=3) as target:

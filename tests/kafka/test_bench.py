@@ -3,7 +3,10 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
 from tests.integration.cluster_kit import COMMAND, clean_env
+
+pytestmark = pytest.mark.slow
 
 
 async def test_both_systems_are_measured_in_turn(tmp_path):

@@ -70,7 +70,7 @@ def test_the_command_makes_a_baseline_and_fails_on_a_collapse_only(monkeypatch, 
     assert invoke({"b": 1.0}).exit_code == 3
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_the_real_parts_find_scores_between_nothing_and_the_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(guard, "READ_BYTES", 4 << 20)
     scores = await guard.run(str(tmp_path), {}, quiet, plan=Plan(pairs=1, seconds=0.03))
