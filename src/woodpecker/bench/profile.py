@@ -1,4 +1,4 @@
-"""``bench profile``: where the processor time of the loads of ``bench targets`` goes.
+"""``bench profile``: where clients and servers spend CPU time on small requests.
 
 Each load runs twice. The system counts the time of the first run. During the second, py-spy samples the threads
 that hold the interpreter's lock: so its shares leave out system calls and gRPC's own threads.

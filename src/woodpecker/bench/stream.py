@@ -94,6 +94,30 @@ async def run(target: Target, wanted: StreamPlan, say: Say) -> list[Row]:
         return rows
 
 
+async def at_half_capacity(
+    target: Target, wanted: StreamPlan, say: Say
+) -> tuple[list[Row], list[Row]]:
+    """Return the rows of a channel and of its log: in batches, and at half the channel's capacity.
+
+    Latency at a fixed rate would only measure overload on a slow machine.
+    """
+    assert target.directory is not None
+    async with (
+        open_target(str(target.directory)) as place,
+        service(place.url, target.directory) as running,
+        open_channel(running, "bench") as channel,
+        _log(place) as log,
+    ):
+        say("batches")
+        batches = await _batches((channel, log), wanted)
+        say("capacity")
+        one_by_one = partial(_one_by_one, channel, Payloads(wanted.size))
+        found = await in_turn({"": one_by_one}, wanted.plan, warm_up=("",), warm_up_s=0.3)
+        rate = rate_figures(found[""])["entries_s"] / 2
+        say(f"at {rate:,.0f}/s")
+        return batches, await _at_rate((channel, log), wanted, rate)
+
+
 @asynccontextmanager
 async def open_channel(running: Service, name: str) -> AsyncIterator[ChannelCarrier]:
     """A new channel with a producer."""
@@ -193,6 +217,19 @@ async def _batches(carriers: Sequence[Carrier], wanted: StreamPlan) -> list[Row]
         )
         for name, slices in found.items()
     ]
+
+
+async def _one_by_one(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:
+    """Send single messages as fast as they are taken, until the consumer has them all."""
+    async with _receiving(carrier) as received:
+        begin, count = now(), 0
+        while now() - begin < seconds:
+            for _ in range(BATCH_MESSAGES):
+                await carrier.send(payloads.next())
+            count += BATCH_MESSAGES
+            await received.wait_for(count - BATCH_MESSAGES * (BATCHES_AT_ONCE - 1))
+        await received.wait_for(count)
+    return Slice(entries=count, seconds=now() - begin)
 
 
 async def through(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:

@@ -1,45 +1,61 @@
-"""The targets: what is said of each, and that all of them can be measured."""
+"""The table of targets says what was missed, and each of its parts can be measured."""
 
 from __future__ import annotations
 
+import pkgutil
+
 import pytest
 
-from woodpecker.bench import targets
+from woodpecker.bench import goals, targets
+from woodpecker.bench.goals.table import HEAD, Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.target import open_target
-from woodpecker.bench.targets import Found, Goal
+from woodpecker.errors import InvalidRequest
 
-SHARE = Goal("`append`", "`file`", 0.9)
-TIMES = Goal("", "alone", 1.3, "x")
+SHARE = Goal("bulk", 0.9)
+TIMES = Goal("alone", 1.3, "x")
+RATE = Goal("read", 900, " MB/s")
+PLAN = Plan(pairs=1, seconds=0.05)
 
 
 @pytest.mark.parametrize(
     ("found", "line"),
     [
-        (
-            Found(goal=SHARE, value=0.92, ours="9 MB/s"),
-            "| `append` | `file` | 9 MB/s, 0.92 | | 0.90 |",
-        ),
-        (Found(goal=SHARE, value=0.5), "| `append` | `file` | 0.50 | | 0.90, missed |"),
-        (Found(goal=TIMES, value=1.2, limit="1 ms"), "| | alone | 1.2x | 1 ms | 1.3x |"),
-        (Found(goal=TIMES, value=1.4), "| | alone | 1.4x | | 1.3x, missed |"),
+        (Found(goal=SHARE, value=0.92, ours="9 MB/s"), "| bulk | 9 MB/s, 0.92 | | 0.90 |"),
+        (Found(goal=SHARE, value=0.5), "| bulk | 0.50 | | 0.90, missed |"),
+        (Found(goal=TIMES, value=1.2, limit="1 ms"), "| alone | 1.20x | 1 ms | 1.30x |"),
+        (Found(goal=TIMES, value=1.4), "| alone | 1.40x | | 1.30x, missed |"),
+        (Found(goal=RATE, value=1200), "| read | 1,200 MB/s | | 900 MB/s |"),
+        (Found(goal=RATE, value=240), "| read | 240 MB/s | | 900 MB/s, missed |"),
+        (Found(goal=Goal("p99", None, " ms"), value=4.25), "| p99 | 4.2 ms | | |"),
     ],
 )
 def test_a_line_fits_the_table_and_says_what_was_missed(found, line):
     assert found.line() == line
 
 
+def test_every_module_of_goals_is_a_part():
+    modules = {one.name for one in pkgutil.iter_modules(goals.__path__)}
+    assert modules == {*targets.PARTS, "table"}
+
+
+async def test_an_unknown_part_is_refused(tmp_path):
+    async with open_target(str(tmp_path)) as target:
+        with pytest.raises(InvalidRequest, match=r"--only 'fast': choose from .*lone"):
+            await targets.run(target, PLAN, print, only=("fast",))
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    ("parts", "count"),
-    [((targets._file,), 4), pytest.param(targets.PARTS, 10, marks=pytest.mark.slow)],
+    "part",
+    [pytest.param(one, marks=() if one == "lone" else pytest.mark.slow) for one in targets.PARTS],
 )
-async def test_what_is_measured_makes_the_rows_of_the_manual(parts, count, tmp_path, monkeypatch):
-    monkeypatch.setattr("woodpecker.bench.lone_entries.LOGS", 3)
-    monkeypatch.setattr(targets, "PARTS", parts)
+async def test_a_part_makes_rows_of_the_table(part, tmp_path):
     async with open_target(str(tmp_path)) as target:
-        rows = await targets.run(target, Plan(pairs=1, seconds=0.05), lambda _: None)
-    table = [row.name for row in rows if row.name.startswith("|")]
-    assert table[:2] == list(targets.HEAD)
-    assert len(table) == 2 + count
-    assert all(row.figures["value"] > 0 for row in rows[:count])
+        rows = await targets.run(target, PLAN, lambda _: None, only=(part,))
+    measured = [row for row in rows if row.figures]
+    table = [row.name for row in rows if not row.figures]
+    assert measured
+    assert all(row.figures["value"] > 0 for row in measured)
+    assert table[:2] == list(HEAD)
+    assert len(table) == 2 + len(measured)

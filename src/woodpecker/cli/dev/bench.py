@@ -301,14 +301,17 @@ def targets(
     run: Run,
     pairs: Pairs = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
-    quick: Quick = False,
+    only: Annotated[
+        list[str] | None, typer.Option(metavar="PART", help="measure only this part of the table")
+    ] = None,
+    quick: Annotated[bool, typer.Option("--quick", help="take less time; less exact")] = False,
 ) -> None:
-    """What Woodpecker is to reach: each goal beside its limit, as the table of docs/performance.md."""
+    """Measure the table of docs/performance.md: each target beside its limit or a peer."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
-    plan = Plan(pairs=pairs or (2 if quick else 10), seconds=seconds or (0.2 if quick else 0.8))
-    measure(run, lambda target, say: bench.run(target, plan, say))
+    plan = Plan(pairs=pairs or (1 if quick else 3), seconds=seconds or (0.2 if quick else 0.8))
+    measure(run, lambda target, say: bench.run(target, plan, say, only=only or ()))
 
 
 @app.command("profile")
@@ -316,7 +319,7 @@ def targets(
 def profile(
     run: Run, seconds: Annotated[int, typer.Option(min=1, help="of each load")] = 5
 ) -> None:
-    """Where the processor time of `targets` goes, in clients and servers. Needs py-spy."""
+    """Show where clients and servers spend CPU time on small requests. Needs py-spy."""
     from woodpecker.bench import profile as bench
 
     measure(run, lambda target, say: bench.run(target, seconds, say))
