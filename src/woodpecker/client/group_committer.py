@@ -10,6 +10,7 @@ from functools import partial
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
+from woodpecker.client.pacer import Pacer
 from woodpecker.client.queue import Pending, Queue, Result
 from woodpecker.client.room import RoomLine
 from woodpecker.client.segment_chain import SegmentChain
@@ -18,7 +19,6 @@ from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import Block, PackedBlock
 from woodpecker.core.batcher import may_cut
-from woodpecker.core.costs import due_ms, paid_until
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End
 from woodpecker.core.timestamps import raised
@@ -61,6 +61,7 @@ class GroupCommitter:
             now_ms=env.runtime.monotonic_ms,
         )
         self.room = RoomLine(self.queue)
+        self.pacer = Pacer(env.runtime, self.chain, self.kick)
         self.sessions = Sessions(taken.register, manifest.options.max_producers)
         self.visible = manifest.next_seq
         self.error: WoodpeckerError | None = None  # the error that ended the writer
@@ -70,9 +71,6 @@ class GroupCommitter:
         self._roller = SegmentRoller(self)
         self._in_flight: deque[InFlight] = deque()
         self._last_timestamp_us = manifest.timestamp_us
-        self._linger_timer: asyncio.TimerHandle | None = None
-        self._linger_due_ms = 0.0
-        self._paid_until_ms = env.runtime.monotonic_ms()
         self._segment: SegmentWriter | None = None  # the one that ``settle`` saw last
         self._drained: asyncio.Future[None] | None = None  # completes when no block is in flight
         self._is_gone = False
@@ -132,38 +130,19 @@ class GroupCommitter:
                 self._roller.open()
                 return
             draft = queue.drafts[0]
-            may_linger = chain.options.linger_ms or chain.dollars is not None
             if not may_cut(
                 full=queue.is_full(),
                 in_flight=len(self._in_flight),
                 slots=segment.slots,
                 partial_slots=segment.partial_slots,
                 flushing=draft.is_urgent,
-                linger_over=not may_linger or self._is_linger_over(draft),
+                linger_over=self.pacer.is_due(draft.first_ms),
             ):
                 return
             now_ms = self.env.runtime.monotonic_ms()
             self._send(queue.pop(), now_ms)
             if not chain.is_young(now_ms):
                 self._roller.look_ahead()
-
-    def _is_linger_over(self, draft: Pending) -> bool:
-        due = due_ms(self.chain.options, draft.first_ms, self._paid_until_ms)
-        left_ms = due - self.env.runtime.monotonic_ms()
-        if left_ms <= 0:
-            return True
-        # The deadline can become earlier when the log's options are changed.
-        if self._linger_timer is not None and due < self._linger_due_ms:
-            self._linger_timer.cancel()
-            self._linger_timer = None
-        if self._linger_timer is None:
-            self._linger_due_ms = due
-            self._linger_timer = self.loop.call_later(left_ms / 1000, self._linger_ended)
-        return False
-
-    def _linger_ended(self) -> None:
-        self._linger_timer = None
-        self.kick()
 
     def _send(self, draft: Pending, now_ms: float) -> None:
         """Pack a draft into the next block and hand it to the segment."""
@@ -179,8 +158,7 @@ class GroupCommitter:
             facts=Block.parse(block.buffer).facts() if block.header.has_facts else None,
         )
         self._in_flight.append(sent)
-        if self.chain.dollars is not None:
-            self._paid_until_ms = paid_until(self._paid_until_ms, now_ms, self.chain.dollars)
+        self.pacer.sent(now_ms)
         try:
             future = self.chain.submit(block)
         except BaseException as error:
@@ -483,8 +461,7 @@ class GroupCommitter:
         self._is_gone = True
         self.env.senders.discard(self)
         self._show_levels()
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
+        self.pacer.cancel()
         await self._roller.stop(at_once=not is_drained)
         self.queue.refuse_all(
             NotWritten(f"log {self.name!r}: not sent, because the writer was closed meanwhile")

@@ -15,6 +15,7 @@ from woodpecker.core.manifest import Options
 MONTH_S = 30 * 86_400
 BILLED = ("s3://", "gs://", "az://", "oss://", "cos://")
 SAVED_MS = 3_600_000.0  # of budget that was not used; more of it is lost
+SAVED_BLOCKS = 2  # that a writer with a spacing saves up during a pause
 LONGEST_WAIT_MS = (
     60_000  # of an entry, whatever the budget; also the most that ``linger_ms`` may be
 )
@@ -47,6 +48,17 @@ def block_every_ms(max_cost_per_month: float) -> float:
 def paid_until(before_ms: float, now_ms: float, max_cost_per_month: float) -> float:
     """Until when the budget is spent, one more block sent now; ``before_ms`` is what this said last."""
     return max(before_ms, now_ms - SAVED_MS) + block_every_ms(max_cost_per_month)
+
+
+def spaced_until(before_ms: float, now_ms: float, spacing_ms: float) -> float:
+    """Return when the next partial block may follow one that is sent now.
+
+    ``before_ms`` is the previous result. After a pause a few blocks go out at once, so a lone entry
+    is not delayed. Full blocks never wait and leave no debt, so no entry waits longer than
+    ``spacing_ms``.
+    """
+    earned_ms = max(before_ms, now_ms - SAVED_BLOCKS * spacing_ms)
+    return min(earned_ms, now_ms) + spacing_ms
 
 
 def due_ms(options: Options, first_ms: float, paid_until_ms: float) -> float:

@@ -1,0 +1,106 @@
+"""Holds back blocks that are not full, so that a log makes fewer requests.
+
+``core/costs.py`` has the rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from woodpecker.client.segment_chain import SegmentChain
+from woodpecker.core.costs import due_ms, paid_until, spaced_until
+from woodpecker.core.ids import Kind
+from woodpecker.runtime.runtime import Runtime
+
+if TYPE_CHECKING:
+    from woodpecker.client.writer import LogWriter
+
+
+class Pacer:
+    """Decides when a writer may send a block that is not full. Use it on the writer's event loop.
+
+    Two things can delay a block: the log's stored options ``linger_ms`` and ``max_cost_per_month``,
+    and a spacing that the owner of the writer sets while it runs.
+
+    Args:
+        on_due: is called when a block that had to wait may be sent.
+
+    Attributes:
+        spacing_ms: the least average time between two blocks, or 0. Set it with ``space``.
+        blocks: the number of blocks that the writer has sent.
+    """
+
+    def __init__(self, runtime: Runtime, chain: SegmentChain, on_due: Callable[[], None]) -> None:
+        self.spacing_ms = 0.0
+        self.blocks = 0
+        self._runtime = runtime
+        self._chain = chain
+        self._on_due = on_due
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due_ms = 0.0
+        self._paid_until_ms = runtime.monotonic_ms()
+        self._spaced_until_ms = -math.inf
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether any block can be delayed at all."""
+        chain = self._chain
+        return bool(self.spacing_ms or chain.options.linger_ms or chain.dollars is not None)
+
+    @property
+    def writes_objects(self) -> bool:
+        """Whether each block is a PUT request."""
+        return self._chain.kind is Kind.OBJECT
+
+    def space(self, spacing_ms: float) -> None:
+        """Change the spacing. A shorter one also applies to the block that is waiting."""
+        self.spacing_ms = spacing_ms
+        latest_ms = self._runtime.monotonic_ms() + spacing_ms
+        if latest_ms < self._spaced_until_ms:
+            self._spaced_until_ms = latest_ms
+            self._on_due()
+
+    def is_due(self, first_ms: float) -> bool:
+        """Return whether a block whose first entry came at ``first_ms`` may be sent now.
+
+        If it may not, ``on_due`` is called later.
+        """
+        if not self.may_wait:
+            return True
+        due = max(due_ms(self._chain.options, first_ms, self._paid_until_ms), self._spaced_until_ms)
+        left_ms = due - self._runtime.monotonic_ms()
+        if left_ms <= 0:
+            return True
+        # The deadline can become earlier when the log's options or the spacing are changed.
+        if due < self._timer_due_ms:
+            self.cancel()
+        if self._timer is None:
+            self._timer_due_ms = due
+            self._timer = asyncio.get_running_loop().call_later(left_ms / 1000, self._ring)
+        return False
+
+    def sent(self, now_ms: float) -> None:
+        """Account for a block that was sent, whether it was full or not."""
+        self.blocks += 1
+        if self._chain.dollars is not None:
+            self._paid_until_ms = paid_until(self._paid_until_ms, now_ms, self._chain.dollars)
+        if self.spacing_ms:
+            self._spaced_until_ms = spaced_until(self._spaced_until_ms, now_ms, self.spacing_ms)
+
+    def cancel(self) -> None:
+        """Cancel the pending call of ``on_due``, if there is one."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _ring(self) -> None:
+        self._timer = None
+        self._on_due()
+
+
+def pacer_of(writer: LogWriter) -> Pacer:
+    """Return a writer's pacer, which is not part of the writer's public interface."""
+    return writer._committer.pacer  # noqa: SLF001  the two modules belong together
