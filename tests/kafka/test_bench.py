@@ -23,3 +23,18 @@ async def test_both_systems_are_measured_in_turn(tmp_path):
     }
     assert [len(found) for found in loads.values()] == [3, 3, 2]
     assert all(row["figures"]["entries_s"] > 0 for row in rows[1:])
+
+
+async def test_the_keyed_load_runs_with_both_clients_on_both_systems(tmp_path):
+    words = ("--quick", "--partitions", "8", "--rate", "100")
+    argv = ("bench", "kafka", "--store", str(tmp_path), *words, "--json", "-")
+    process = await asyncio.create_subprocess_exec(
+        *COMMAND, *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE
+    )
+    out, _ = await process.communicate()
+    rows = json.loads(out)["rows"]
+    assert [row["name"].split(",")[0] for row in rows] == ["librdkafka", "java"]
+    for row in rows:
+        for side in (row["figures"], row["limit"]):
+            assert 0 < side["p50_ms"] <= side["p99_ms"]
+            assert "backlog_growth" in side

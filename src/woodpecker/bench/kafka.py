@@ -58,11 +58,8 @@ async def run(target: Target, wanted: KafkaPlan, say: Say) -> list[Row]:
 
     Raises: InvalidRequest: not a directory. NotHere: java, mvn or the client is not installed.
     """
-    if target.directory is None or target.storage is not None:
-        raise InvalidRequest("both keep their data on the same disk: give --store DIR")
+    directory = scratch_directory(target)
     library = client_library("confluent_kafka", "confluent-kafka")
-    directory = target.directory / "kafka"
-    directory.mkdir()
     rows = [Row(name=f"Kafka {VERSION}, 1 node, 1 partition, acks=all, linger.ms 5", figures={})]
     async with _started(directory, say) as systems:
         for size in wanted.sizes:
@@ -71,17 +68,33 @@ async def run(target: Target, wanted: KafkaPlan, say: Say) -> list[Row]:
     return rows
 
 
+def scratch_directory(target: Target) -> Path:
+    """Create the directory for both servers' data. Raises: InvalidRequest: the store is not a directory."""
+    if target.directory is None or target.storage is not None:
+        raise InvalidRequest("both keep their data on the same disk: give --store DIR")
+    directory = target.directory / "kafka"
+    directory.mkdir()
+    return directory
+
+
 @asynccontextmanager
-async def _started(directory: Path, say: Say) -> AsyncIterator[Sequence[_System]]:
-    say("starting both")
+async def woodpecker_server(directory: Path) -> AsyncIterator[tuple[str, int]]:
+    """Run ``woodpecker up`` with default settings, and yield its Kafka address and process id."""
     port = free_port()
     store = ["--store", str(directory / "store"), "up", "--port", "0"]
     argv = [sys.executable, "-m", "woodpecker", *store, "--kafka", f"{HOST}:{port}"]
+    async with serving(argv, port, directory / "woodpecker.log") as process:
+        yield f"{HOST}:{port}", process.pid
+
+
+@asynccontextmanager
+async def _started(directory: Path, say: Say) -> AsyncIterator[Sequence[_System]]:
+    say("starting both")
     async with AsyncExitStack() as stack:
-        ours = await stack.enter_async_context(serving(argv, port, directory / "woodpecker.log"))
+        our_address, our_pid = await stack.enter_async_context(woodpecker_server(directory))
         address, pid = await stack.enter_async_context(kafka_server(directory, cache_directory()))
         yield (
-            _System(name=OURS, address=f"{HOST}:{port}", pid=ours.pid, config={}),
+            _System(name=OURS, address=our_address, pid=our_pid, config={}),
             _System(name=CACHED, address=address, pid=pid, config={}),
             _System(name=FORCED, address=address, pid=pid, config=SYNCED),
         )

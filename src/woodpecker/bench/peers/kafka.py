@@ -101,12 +101,12 @@ def producing(library: Any, address: str, topic: str) -> Iterator[PeerLog]:  # n
         yield _Topic(single, bulk, topic)
 
 
-def make_topic(address: str, config: dict[str, str]) -> str:
-    """A new topic of one partition. Raises: NotHere: the broker does not answer."""
+def make_topic(address: str, config: dict[str, str], partitions: int = 1) -> str:
+    """Create a topic and return its name. Raises: NotHere: the broker does not answer."""
     library = client_library("confluent_kafka.admin", "confluent-kafka")
     admin = library.AdminClient({"bootstrap.servers": address, "log_level": 0})
     topic = f"bench-{secrets.token_hex(4)}"
-    wanted = library.NewTopic(topic, num_partitions=1, replication_factor=1, config=config)
+    wanted = library.NewTopic(topic, num_partitions=partitions, replication_factor=1, config=config)
     try:
         admin.create_topics([wanted], request_timeout=TIMEOUT_S)[topic].result(2 * TIMEOUT_S)
     except Exception as error:  # the client has one class for everything

@@ -232,16 +232,50 @@ def kafka(
     run: Run,
     size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of a message")] = None,
     rate: MessageRates = None,
+    partitions: Annotated[
+        list[int] | None,
+        typer.Option(min=1, metavar="N", help="send keyed messages to a consumer group instead"),
+    ] = None,
+    client: Annotated[
+        list[str] | None,
+        typer.Option(metavar="librdkafka|java", help="for the keyed load; default: both"),
+    ] = None,
+    bootstrap: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HOST:PORT", help="put the keyed load on this server; its topics stay there"
+        ),
+    ] = None,
+    peer: Annotated[bool, typer.Option(help="also put the keyed load on a real Kafka")] = True,
     pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     quick: Quick = False,
 ) -> None:
-    """Kafka's client on `woodpecker up` and on a real Kafka in turn. Needs java and mvn."""
+    """Kafka's clients on `woodpecker up` and on a real Kafka in turn. Needs java and mvn."""
     from woodpecker.bench import kafka as bench
+    from woodpecker.bench.keyed import run as keyed
     from woodpecker.bench.pairs import Plan
 
+    plan = Plan(pairs=pairs or (1 if quick else 5), seconds=seconds or (0.5 if quick else 2.0))
+    if partitions:
+        loads = keyed.KeyedPlan(
+            plan=plan,
+            loads=dict.fromkeys(partitions, rate or (500.0,)),
+            clients=client or keyed.CLIENTS,
+            sizes=size or (1024,),
+            warm_up_s=1.0 if quick else 3.0,
+            peer_warm_up_s=3.0 if quick else 20.0,
+            has_peer=peer,
+            bootstrap=bootstrap,
+        )
+        measure(run, lambda target, say: keyed.run(target, loads, say))
+        return
+    if client or bootstrap is not None or not peer:
+        raise InvalidRequest(
+            "--client, --bootstrap and --no-peer apply to the keyed load: add --partitions N"
+        )
     wanted = bench.KafkaPlan(
-        plan=Plan(pairs=pairs or (1 if quick else 5), seconds=seconds or (0.5 if quick else 2.0)),
+        plan=plan,
         sizes=size or ((1024,) if quick else (100, 1024, 10_240)),
         rates=rate or (1000,),
         warm_up_s=0.5 if quick else 2.0,

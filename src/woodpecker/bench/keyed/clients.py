@@ -1,0 +1,154 @@
+"""Runs the keyed load against any server of Kafka's protocol.
+
+The clients run in a process of their own, which stays warm between slices. It is started with the
+address, the topic, the size of a message and the seconds to wait for the last message, and it
+prints ``ready`` once its group has assigned the partitions. For each input line ``RATE COUNT`` it
+sends that many messages and prints one JSON object with their latencies in seconds: ``received``
+in the order of sending, and ``acknowledged``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+from woodpecker.bench.figures import Slice, latency_figures, total
+from woodpecker.bench.peers.base import find_program
+from woodpecker.bench.peers.kafka import make_topic
+from woodpecker.bench.peers.kafka_server import kafka_jars
+from woodpecker.bench.peers.run import cache_directory
+from woodpecker.bench.processes import LINE_LIMIT_BYTES, child_environment, end_with_parent
+from woodpecker.errors import Unavailable
+from woodpecker.host.machine import cpu_seconds_of, now
+
+START_S, DRAIN_S = 90.0, 30.0
+# The client's optimising compiler and parallel collector would take the server's cores.
+JAVA_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+
+
+@dataclass(slots=True, kw_only=True)
+class KeyedSlice(Slice):
+    """A slice whose ``latencies`` run from send to receipt, in the order of sending."""
+
+    acknowledgements: list[float]
+    rate: float
+
+    @property
+    def cores(self) -> float:
+        """The cores that the servers kept busy."""
+        return self.servers_cpu_seconds / self.seconds
+
+    @property
+    def backlog_growth(self) -> float:
+        """The share of the offered messages by which the consumer fell behind; near 0 if it kept up."""
+        third = len(self.latencies) // 3
+        if not third:
+            return 0.0
+        later_by_s = median(self.latencies[-third:]) - median(self.latencies[:third])
+        return later_by_s / (2 * third / self.rate)
+
+
+def keyed_figures(slices: Sequence[KeyedSlice]) -> dict[str, float]:
+    """Return the latencies over all slices, and the medians of the other figures."""
+    received = latency_figures(total(slices).latencies)
+    acknowledged = latency_figures([value for one in slices for value in one.acknowledgements])
+    figures = {
+        "p50_ms": received["p50_ms"],
+        "p99_ms": received["p99_ms"],
+        "ack_p50_ms": acknowledged.get("p50_ms", 0.0),
+        "backlog_growth": median(one.backlog_growth for one in slices),
+    }
+    cores = median(one.cores for one in slices)
+    return figures | ({"cores": cores} if cores else {})
+
+
+class KeyedLoad:
+    """A running producer and consumer on a topic of their own."""
+
+    def __init__(
+        self, process: asyncio.subprocess.Process, size_bytes: int, pids: Sequence[int]
+    ) -> None:
+        self._process = process
+        self._size_bytes = size_bytes
+        self._pids = pids
+
+    async def take(self, seconds: float, *, rate: float) -> KeyedSlice:
+        """Send ``rate`` messages a second for ``seconds``. Raises: Unavailable: some did not arrive."""
+        assert self._process.stdin is not None
+        count = max(1, round(rate * seconds))
+        cpu, begun = self._servers_cpu_seconds(), now()
+        self._process.stdin.write(f"{rate} {count}\n".encode())
+        found = json.loads(await _line(self._process, seconds + START_S + DRAIN_S))
+        if len(found["received"]) < count:
+            raise Unavailable(
+                f"only {len(found['received'])} of {count} messages arrived within {DRAIN_S:.0f} s: "
+                "try a lower --rate"
+            )
+        return KeyedSlice(
+            entries=count,
+            bytes=count * self._size_bytes,
+            seconds=now() - begun,
+            servers_cpu_seconds=self._servers_cpu_seconds() - cpu,
+            latencies=found["received"],
+            acknowledgements=found["acknowledged"],
+            rate=rate,
+        )
+
+    def _servers_cpu_seconds(self) -> float:
+        return sum(map(cpu_seconds_of, self._pids))
+
+
+@asynccontextmanager
+async def keyed_load(
+    address: str, *, client: str, partitions: int, size_bytes: int = 1024, pids: Sequence[int] = ()
+) -> AsyncIterator[KeyedLoad]:
+    """Create a topic at ``address`` and start clients on it. ``pids`` are the server's processes.
+
+    Raises: NotHere: the client is not installed. Unavailable: it cannot join its group.
+    """
+    program = await _program(client)
+    topic = await asyncio.to_thread(make_topic, address, {}, partitions)
+    process = await asyncio.create_subprocess_exec(
+        *program, address, topic, str(size_bytes), str(DRAIN_S),
+        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
+        env=child_environment(), limit=LINE_LIMIT_BYTES, preexec_fn=end_with_parent,
+    )  # fmt: skip
+    try:
+        await _line(process, START_S)
+        yield KeyedLoad(process, size_bytes, pids)
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+async def _program(client: str) -> list[str]:
+    if client == "librdkafka":
+        return [sys.executable, "-m", "woodpecker.bench.keyed.librdkafka"]
+    java = find_program("java", "install a JDK, 17 or newer, or give --client librdkafka")
+    jars = await kafka_jars(cache_directory())
+    return [
+        java,
+        *JAVA_OPTIONS,
+        "-cp",
+        f"{jars}/*",
+        str(Path(__file__).with_name("KeyedLoad.java")),
+    ]
+
+
+async def _line(process: asyncio.subprocess.Process, timeout_s: float) -> bytes:
+    assert process.stdout is not None
+    try:
+        async with asyncio.timeout(timeout_s):
+            line = await process.stdout.readline()
+    except TimeoutError:
+        raise Unavailable(f"Kafka's clients did not report within {timeout_s:.0f} s") from None
+    if not line:
+        raise Unavailable("the process of Kafka's clients has ended: see its output above")
+    return line
