@@ -36,7 +36,7 @@ THIRD_PARTY = {
     "woodpecker.observability.prometheus": {"prometheus_client"},
     "woodpecker.logstore.metrics": {"prometheus_client"},
     "woodpecker.observability.otel": {"opentelemetry"},
-    "woodpecker.bench": {"obstore", "localbucket"},
+    "woodpecker.bench": {"obstore", "localbucket", "lz4"},
     "woodpecker.streaming.codec": {"msgspec", "xxhash"},
     "woodpecker.streaming.core": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
@@ -124,7 +124,12 @@ def test_adapters_do_not_import_each_other() -> None:
 
 
 def test_only_the_simulators_command_imports_the_test_kit() -> None:
-    allowed = ("woodpecker.testing", "woodpecker.cli.dev.sim", "woodpecker.bench.servers")
+    allowed = (
+        "woodpecker.testing",
+        "woodpecker.cli.dev.sim",
+        "woodpecker.bench.servers",
+        "woodpecker.bench.distant.model",
+    )
     assert not [
         module.name
         for module in modules()

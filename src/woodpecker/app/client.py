@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from woodpecker.app.cluster import Cluster
+from woodpecker.app.store.adapters import etcd_store_for, object_store_for
 from woodpecker.app.store.directory import (
     BUFFER_DIR,
     OBJECTS_DIR,
@@ -41,10 +42,8 @@ from woodpecker.segments.file.store import FileSegments
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage import cloud_forbidding
 from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.cloud_config import place_of
 from woodpecker.storage.instrumented import InstrumentedStore
-from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url
 
@@ -128,6 +127,15 @@ def connect(
     return Client(parts.open, parts.close, background=background)
 
 
+def connect_through(
+    objects: ObjectStore, url: str, *, runtime: Runtime, background: bool, observer: Observer
+) -> Client:
+    """Connect to the bucket at ``url`` through ``objects`` instead of its own adapter."""
+    wishes = _ConnectOptions(observer=observer, runtime=runtime, options={}, adapter=objects)
+    parts = _Parts(parse_store_url(url), wishes, Cluster(make_access({}), runtime))
+    return Client(parts.open, parts.close, background=background)
+
+
 def cluster_of(client: Client) -> Cluster:
     """Return the LogStore cluster of an open client's store, for the command line and tools."""
     parts = client.environment.places
@@ -137,20 +145,23 @@ def cluster_of(client: Client) -> Cluster:
 
 def open_objects(url: str | os.PathLike[str], **options: OptionValue) -> ObjectStore:
     """Open the bare object store at a URL for probing, whether or not it holds a store."""
-    return _open_objects(parse_store_url(as_url(url), **options), SystemRuntime(), read_only=False)
+    return object_store_for(
+        parse_store_url(as_url(url), **options), SystemRuntime(), read_only=False
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ConnectOptions:
     """The arguments of ``connect`` other than the URL and the credentials."""
 
-    metadata: str | None
-    buffer: Path | None
-    read_only: bool
-    may_create: bool
+    metadata: str | None = None
+    buffer: Path | None = None
+    read_only: bool = False
+    may_create: bool = True
     observer: Observer
     runtime: Runtime
     options: Mapping[str, OptionValue]
+    adapter: ObjectStore | None = None  # Replaces the adapter of the store's own bucket.
 
 
 class _SeedNodeOpener:
@@ -200,6 +211,7 @@ class _Parts:
         self._may_create = wishes.may_create
         self._observer = wishes.observer
         self._runtime = wishes.runtime
+        self._given_adapter = wishes.adapter
         self.cluster = cluster
         self._store_id = store_id
         # False if the client cannot reach the store itself and reads it through the nodes.
@@ -427,10 +439,12 @@ class _Parts:
         return InstrumentedStore(objects, self._observer, self._runtime)
 
     def _adapter(self, settings: StoreSettings) -> ObjectStore:
+        if self._given_adapter is not None and settings is self._settings:
+            return self._given_adapter
         if settings.scheme == "memory":
             bucket = self._shared(settings.bucket)[0]
             return MemoryObjectStore(bucket, self._runtime, name=settings.bucket)
-        return _open_objects(settings, self._runtime, read_only=self._read_only)
+        return object_store_for(settings, self._runtime, read_only=self._read_only)
 
     def _shared(self, name: str) -> tuple[MemoryBucket, MemoryRecords]:
         """Return in-memory state: private for ``memory://``, process-wide for ``memory://name``."""
@@ -446,7 +460,10 @@ class _Parts:
 
     def _metadata_adapter(self, objects: ObjectStore) -> MetadataStore:
         if self._metadata_url is not None:
-            return _open_metadata_url(self._metadata_url, self._runtime, read_only=self._read_only)
+            if urlsplit(self._metadata_url).scheme != "file":
+                return etcd_store_for(self._metadata_url, self._runtime)
+            path = _local_directory(self._metadata_url, "metadata", "records") / SQLITE_FILE
+            return SqliteMetadata(path, self._runtime, read_only=self._read_only)
         if self._settings.scheme == "memory":
             records = self._shared(self._settings.bucket)[1]
             return MemoryMetadata(self._runtime, records, name=self._settings.bucket)
@@ -461,28 +478,6 @@ class _Parts:
         if self._settings.scheme in cloud_forbidding.SERVICES:
             raise InvalidRequest(cloud_forbidding.explain_no_swap(self._settings))
         return ObjectMetadata(objects, self._runtime)
-
-
-def _open_objects(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
-    if settings.scheme == "file":
-        return LocalObjectStore(Path(settings.path) / OBJECTS_DIR, runtime, read_only=read_only)
-    if settings.scheme == "memory":
-        return MemoryObjectStore()
-    return CloudObjectStore(settings, runtime)
-
-
-def _open_metadata_url(url: str, runtime: Runtime, *, read_only: bool) -> MetadataStore:
-    scheme = urlsplit(url).scheme
-    if scheme == "file":
-        path = _local_directory(url, "metadata", "records") / SQLITE_FILE
-        return SqliteMetadata(path, runtime, read_only=read_only)
-    if scheme != "etcd":
-        raise InvalidRequest(
-            f"metadata={scheme}://: use etcd://host:port,host:port/prefix, or file:///dir for one machine"
-        )
-    from woodpecker.metadata.etcd_url import open_etcd
-
-    return open_etcd(url, runtime, os.environ)
 
 
 def _local_directory(url: str, option: str, content: str) -> Path:

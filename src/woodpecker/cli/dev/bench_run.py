@@ -44,6 +44,16 @@ class Run:
             metavar="seaweed|localbucket", help="start this object store for the run instead"
         ),
     ] = None
+    put_ms: Annotated[
+        float | None,
+        typer.Option(
+            "--put-ms",
+            min=0,
+            max=10_000,
+            metavar="MS",
+            help="make the bucket distant: PUTs take this long (median), GETs 25 ms",
+        ),
+    ] = None
     nodes: Annotated[
         int | None,
         typer.Option("--nodes", min=2, metavar="N", help="start N LogStore nodes; kind quorum"),
@@ -153,6 +163,8 @@ def _loop_factory(run: Run) -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 async def _report(run: Run, work: Work) -> Report:
+    from woodpecker.bench.distant.distance import Distance
+    from woodpecker.bench.distant.proxy import delayed
     from woodpecker.bench.report import Report
     from woodpecker.bench.requests import priced
     from woodpecker.bench.servers import Place, started
@@ -168,10 +180,16 @@ async def _report(run: Run, work: Work) -> Report:
             place = await stack.enter_async_context(started(run.server))
         else:
             place = Place(run.store or session.store)
+        if run.put_ms is not None:
+            distance = Distance(put_ms=run.put_ms)
+            far = await stack.enter_async_context(delayed(place.storage or place.store, distance))
+            place = Place(far.url) if place.storage is None else Place(place.store, far.url)
         scratch = open_target(place.store, place.storage, nodes=run.nodes or 0, metadata=metadata)
         target = await stack.enter_async_context(scratch)
         rows = priced(await work(target, say), run.prices)
     store = run.server or target.settings.public_url
+    if run.put_ms is not None:
+        store += f" behind a delay of {run.put_ms:g} ms per PUT"
     if run.nodes is not None:
         store = f"{run.nodes} nodes in {store}"
     if metadata is not None:

@@ -1,0 +1,40 @@
+"""Picks the adapter that a URL of objects or of metadata names."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from woodpecker.app.store.directory import (
+    OBJECTS_DIR,
+)
+from woodpecker.errors import InvalidRequest
+from woodpecker.metadata.base import MetadataStore
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.cloud import CloudObjectStore
+from woodpecker.storage.local import LocalObjectStore
+from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.storage.url import StoreSettings
+
+
+def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
+    """Create the adapter for a directory, a bucket or private memory."""
+    if settings.scheme == "file":
+        return LocalObjectStore(Path(settings.path) / OBJECTS_DIR, runtime, read_only=read_only)
+    if settings.scheme == "memory":
+        return MemoryObjectStore()
+    return CloudObjectStore(settings, runtime)
+
+
+def etcd_store_for(url: str, runtime: Runtime) -> MetadataStore:
+    """Create the adapter for etcd. Raises: InvalidRequest: ``url`` has another scheme."""
+    scheme = urlsplit(url).scheme
+    if scheme != "etcd":
+        raise InvalidRequest(
+            f"metadata={scheme}://: use etcd://host:port,host:port/prefix, or file:///dir for one machine"
+        )
+    from woodpecker.metadata.etcd_url import open_etcd
+
+    return open_etcd(url, runtime, os.environ)
