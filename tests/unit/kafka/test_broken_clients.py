@@ -9,7 +9,7 @@ import random
 import struct
 
 import pytest
-from tests.unit.kafka.wire.test_goldens import _make
+from tests.unit.kafka.wire.examples import example
 
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka import connection
@@ -17,6 +17,7 @@ from woodpecker.kafka.connection import FRAME_MAX_BYTES, HELD_MAX_COUNT
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
+from woodpecker.kafka.wire.tables import layout_of
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.runtime.runtime import SystemRuntime
 
@@ -31,7 +32,9 @@ def requests(rng):
     """Of every kind and version, with anything in them."""
     for api in APIS.values():
         for version in range(api.first, api.last + 1):
-            yield write_request(api.key, version, 1, "fuzz", _make(api.request, version, rng))
+            yield write_request(
+                api.key, version, 1, "fuzz", example(layout_of(api.request, version), rng)
+            )
 
 
 async def test_nonsense_costs_one_connection(address, broker, caplog):

@@ -9,7 +9,7 @@ from msgspec import Struct
 from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, Api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
-from woodpecker.kafka.wire.tables import Frame, Malformed, Part, encode, reader, writer
+from woodpecker.kafka.wire.tables import Malformed, Part, encode, reader, writer
 
 SIZE = struct.Struct(">i")
 _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client id
@@ -38,16 +38,21 @@ class Request(Struct, frozen=True, kw_only=True):
 
 def read_request(data: memoryview) -> Request:
     """Parse a frame without its length prefix. Raises: Malformed, UnknownVersion."""
-    frame = Frame(data)
-    key, version, correlation, size = _HEAD.unpack(frame.take(_HEAD.size))
-    client = "" if size == -1 else str(frame.take(size), "utf-8", "replace")
+    try:
+        key, version, correlation, size = _HEAD.unpack_from(data)
+    except struct.error:
+        raise Malformed(f"a request of {len(data)} bytes") from None
+    at = _HEAD.size if size == -1 else _HEAD.size + size
+    if not _HEAD.size <= at <= len(data):
+        raise Malformed(f"a client id of {size} bytes in a request of {len(data)}")
+    client = str(data[_HEAD.size : at], "utf-8", "replace")
     api = APIS.get(key)
     if api is not None and key == API_VERSIONS and not 0 <= version <= api.last:
         return Request(api=api, version=-1, correlation=correlation, client=client, body=None)
     if api is None or not api.first <= version <= api.last:
         name = f"request {key}" if api is None else api.name
         raise UnknownVersion(f"{name} version {version} of client {client!r} was not offered")
-    body = reader(api.request, version)(frame)
+    body = reader(api.request, version)(data, at)
     return Request(api=api, version=version, correlation=correlation, client=client, body=body)
 
 

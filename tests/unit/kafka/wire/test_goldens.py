@@ -14,9 +14,10 @@ pytest.importorskip("kio")
 
 from kio.serial import entity_reader, entity_writer
 from kio.static.constants import EntityType
+from tests.unit.kafka.wire.examples import example
 
 from woodpecker.kafka.wire.apis import APIS
-from woodpecker.kafka.wire.tables import _runs, decode, encode, members
+from woodpecker.kafka.wire.tables import decode, encode, layout_of, members
 
 CASES = [
     (api, version, kind)
@@ -34,32 +35,6 @@ def _theirs(api, version, kind):
     module = importlib.import_module(f"kio.schema.{_module(api.name)}.v{version}.{kind}")
     wanted = getattr(EntityType, kind)
     return next(c for c in vars(module).values() if getattr(c, "__type__", None) == wanted)
-
-
-def _value(kind, rng):
-    match kind:
-        case "?":
-            return rng.random() < 0.5
-        case "text" | "text?":
-            return rng.choice(["", "orders", "Größe"])
-        case "blob" | "blob?":
-            return rng.randbytes(rng.randrange(9))
-        case "parts":
-            return [rng.randbytes(rng.randrange(9)) for _ in range(3)]
-        case ("array" | "array?", element):
-            return [_value(element, rng) for _ in range(rng.randrange(1, 4))]
-        case (cls, int(version)):
-            return _make(cls, version, rng)
-    # small and not negative: kio reads some numbers as error codes, durations or times
-    return rng.randrange(0, 83 if kind == "h" else 100)
-
-
-def _make(cls, version, rng):
-    values = {}
-    for names, kinds in _runs(cls, version):
-        for name, kind in zip(names, kinds, strict=True):
-            values[name] = _value(kind, rng)
-    return cls(**values)
 
 
 def _plain(value):
@@ -96,7 +71,7 @@ def test_bytes_and_names_are_kafkas(api, version, kind):
     theirs = _theirs(api, version, kind)
     rng = random.Random(f"{api.name}{version}{kind}")
     for _ in range(3):
-        value = _make(cls, version, rng)
+        value = example(layout_of(cls, version), rng)
         data = b"".join(encode(value, version))
         read, size = entity_reader(theirs)(data, 0)
         assert size == len(data)

@@ -10,6 +10,7 @@ import tracemalloc
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.unit.kafka.wire.examples import example
 
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import (
@@ -19,7 +20,7 @@ from woodpecker.kafka.wire.frames import (
     write_request,
     write_response,
 )
-from woodpecker.kafka.wire.tables import Malformed
+from woodpecker.kafka.wire.tables import Malformed, decode, encode, layout_of
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 
 HEAD = struct.Struct(">hhih")
@@ -32,6 +33,27 @@ def test_any_bytes_are_a_request_or_malformed(key, step, body):
     version = min(api.first + step, api.last)
     with contextlib.suppress(Malformed):
         read_request(memoryview(HEAD.pack(key, version, 1, -1) + body))
+
+
+@pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
+def test_each_generated_reader_notices_a_cut_and_survives_any_damaged_byte(api):
+    rng = random.Random(api.name)
+    for version in range(api.first, api.last + 1):
+        for cls in api.request, api.response:
+            data = b"".join(encode(example(layout_of(cls, version), rng, nulls=0.3), version))
+            assert b"".join(encode(decode(cls, version, memoryview(data)), version)) == data
+            for at in range(len(data)):
+                with pytest.raises(Malformed):
+                    decode(cls, version, memoryview(data[:at]))
+                damaged = data[:at] + rng.choice([b"\xff", b"\x7f", b"\x80"]) + data[at + 1 :]
+                with contextlib.suppress(Malformed):
+                    decode(cls, version, memoryview(damaged))
+
+
+@pytest.mark.parametrize("size", [-2, 1])
+def test_a_client_id_with_an_impossible_length_is_malformed(size):
+    with pytest.raises(Malformed):
+        read_request(memoryview(HEAD.pack(18, 0, 1, size)))
 
 
 def test_cut_requests_are_malformed():

@@ -1,0 +1,238 @@
+"""Generates the Python source that reads or writes one version of one of Kafka's messages.
+
+A message becomes a single function, with the messages inside it as nested loops. Adjacent numbers,
+including the length of the text or array that follows them, take one ``struct`` call. The source is
+made only from the declarations in this package, and never from anything that a client has sent.
+
+``_read_length`` and ``_write_length`` are the only places that know how a length is encoded, and
+the two ``_message`` methods are the only ones that know where a message ends. The flexible versions
+differ in just these two respects.
+"""
+
+from __future__ import annotations
+
+import linecache
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+ELEMENTS_MAX = 500_000  # in all arrays of a frame together
+
+
+class Malformed(Exception):
+    """Reports that bytes cannot be parsed as the expected message."""
+
+
+@dataclass(frozen=True, slots=True)
+class Number:
+    """A value of fixed size. ``code`` is its format character in ``struct``."""
+
+    code: str
+
+
+@dataclass(frozen=True, slots=True)
+class Sized:
+    """Bytes that follow their length. ``form`` is "text", "blob" or "parts"."""
+
+    form: str
+    is_nullable: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Array:
+    """Elements that follow their count."""
+
+    element: Layout
+    is_nullable: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """The fields that one version of the message ``cls`` has, by name and in wire order."""
+
+    cls: type
+    fields: dict[str, Layout]
+
+
+Layout = Number | Sized | Array | Message
+
+
+def _length_code(layout: Sized | Array) -> str:
+    return "h" if isinstance(layout, Sized) and layout.form == "text" else "i"
+
+
+class _Source:
+    """Collects the lines of one function and the objects that they refer to."""
+
+    def __init__(self, signature: str) -> None:
+        self._lines = [f"def generated({signature}):"]
+        self._depth = 1
+        self._globals: dict[str, Any] = {"Malformed": Malformed, "StructError": struct.error}
+        self._variables = 0
+
+    def add(self, line: str) -> None:
+        self._lines.append("    " * self._depth + line)
+
+    @contextmanager
+    def block(self, head: str) -> Iterator[None]:
+        self.add(head)
+        self._depth += 1
+        yield
+        self._depth -= 1
+
+    def variable(self, hint: str) -> str:
+        self._variables += 1
+        return f"{hint}_{self._variables}"
+
+    def constant(self, hint: str, value: object) -> str:
+        self._globals[hint] = value
+        return hint
+
+    def packer(self, codes: str, method: str) -> str:
+        name = f"{method}_{codes.replace('?', 'B')}"
+        return self.constant(name, getattr(struct.Struct(">" + codes), method))
+
+    def compiled(self, title: str) -> Any:  # noqa: ANN401  the caller knows the signature
+        """Compile the function. Tracebacks and ``inspect.getsource`` can show its lines."""
+        text, filename = "\n".join(self._lines) + "\n", f"<{title}>"
+        linecache.cache[filename] = len(text), None, text.splitlines(keepends=True), filename
+        exec(compile(text, filename, "exec"), self._globals)  # noqa: S102  made from our tables
+        return self._globals["generated"]
+
+
+class _Reader:
+    """Generates ``read(data, at)``, which returns the message that begins at ``data[at]``."""
+
+    def __init__(self, message: Message) -> None:
+        self.source = source = _Source("data, at")
+        # These numbers come next on the wire and are not unpacked yet, by the names that they get.
+        self._pending: dict[str, str] = {}
+        source.add("end, elements = len(data), 0")
+        with source.block("try:"):
+            value = self._message(message)
+            self._unpack()
+            source.add(f"return {value}")
+        with source.block("except StructError:"):
+            source.add("raise Malformed(f'a message of {end} bytes lacks a field') from None")
+        with source.block("except UnicodeDecodeError as error:"):
+            source.add("raise Malformed('a text that is not UTF-8') from error")
+
+    def _value(self, layout: Layout, hint: str) -> str:
+        """Add the lines that read a value. Return its expression, valid after ``_unpack``."""
+        if isinstance(layout, Message):
+            return self._message(layout)
+        name = self.source.variable(hint)
+        if isinstance(layout, Number):
+            self._pending[name] = layout.code
+            return name
+        size = self._read_length(layout)
+        if layout == Sized("parts"):
+            self.source.add(f"{size} = 0 if {size} == -1 else {size}")
+        if not layout.is_nullable:
+            self._content(layout, name, size)
+            return name
+        with self.source.block(f"if {size} == -1:"):
+            self.source.add(f"{name} = None")
+        with self.source.block("else:"):
+            self._content(layout, name, size)
+        return name
+
+    def _message(self, message: Message) -> str:
+        values = [f"{name}={self._value(one, name)}" for name, one in message.fields.items()]
+        return f"{self.source.constant(message.cls.__name__, message.cls)}({', '.join(values)})"
+
+    def _read_length(self, layout: Sized | Array) -> str:
+        size = self.source.variable("size")
+        self._pending[size] = _length_code(layout)
+        self._unpack()
+        return size
+
+    def _unpack(self) -> None:
+        if self._pending:
+            names, codes = ", ".join(self._pending), "".join(self._pending.values())
+            self.source.add(f"{names}, = {self.source.packer(codes, 'unpack_from')}(data, at)")
+            self.source.add(f"at += {struct.calcsize('>' + codes)}")
+            self._pending = {}
+
+    def _content(self, layout: Sized | Array, name: str, size: str) -> None:
+        source = self.source
+        # Each element takes at least one byte, so this also limits the length of an array.
+        with source.block(f"if not 0 <= {size} <= end - at:"):
+            source.add(f"raise Malformed(f'a length of {{{size}}} with {{end - at}} bytes left')")
+        if isinstance(layout, Sized):
+            forms = {"text": "str({}, 'utf-8')", "blob": "bytes({})", "parts": "[bytes({})]"}
+            source.add(f"{name} = " + forms[layout.form].format(f"data[at : at + {size}]"))
+            source.add(f"at += {size}")
+            return
+        source.add(f"elements += {size}")
+        with source.block(f"if elements > {ELEMENTS_MAX}:"):
+            source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
+        source.add(f"{name} = []")
+        with source.block(f"for _ in range({size}):"):
+            element = self._value(layout.element, "element")
+            self._unpack()
+            source.add(f"{name}.append({element})")
+
+
+class _Writer:
+    """Generates ``write(out, value)``, which appends the parts of a message to the list ``out``."""
+
+    def __init__(self, message: Message) -> None:
+        self.source = _Source("out, value")
+        # These numbers come next on the wire and are not packed yet, as (expression, code).
+        self._pending: list[tuple[str, str]] = []
+        self.source.add("add = out.append")
+        self._message(message, "value")
+        self._pack()
+
+    def _value(self, layout: Layout, value: str) -> None:
+        if isinstance(layout, Number):
+            self._pending.append((value, layout.code))
+        elif isinstance(layout, Message):
+            self._message(layout, value)
+        else:
+            self._sized(layout, value)
+
+    def _message(self, message: Message, value: str) -> None:
+        for name, layout in message.fields.items():
+            self._value(layout, f"{value}.{name}")
+
+    def _sized(self, layout: Sized | Array, value: str) -> None:
+        source, name = self.source, self.source.variable("content")
+        form = layout.form if isinstance(layout, Sized) else "array"
+        if form == "text":
+            value = f"None if {value} is None else {value}.encode()"
+        source.add(f"{name} = {value}")
+        size = f"sum(map(len, {name}))" if form == "parts" else f"len({name})"
+        self._write_length(layout, f"-1 if {name} is None else {size}")
+        with source.block(f"if {name}:"):
+            if isinstance(layout, Sized):
+                source.add(f"out += {name}" if form == "parts" else f"add({name})")
+                return
+            element = source.variable("element")
+            with source.block(f"for {element} in {name}:"):
+                self._value(layout.element, element)
+                self._pack()
+
+    def _write_length(self, layout: Sized | Array, size: str) -> None:
+        self._pending.append((size, _length_code(layout)))
+        self._pack()
+
+    def _pack(self) -> None:
+        if self._pending:
+            values, codes = zip(*self._pending, strict=True)
+            pack = self.source.packer("".join(codes), "pack")
+            self.source.add(f"add({pack}({', '.join(values)}))")
+            self._pending = []
+
+
+def generate_reader(message: Message, version: int) -> Any:  # noqa: ANN401  see ``tables.reader``
+    """Return the function that reads this message."""
+    return _Reader(message).source.compiled(f"read {message.cls.__name__} v{version}")
+
+
+def generate_writer(message: Message, version: int) -> Any:  # noqa: ANN401  see ``tables.writer``
+    """Return the function that writes this message."""
+    return _Writer(message).source.compiled(f"write {message.cls.__name__} v{version}")
