@@ -24,7 +24,7 @@ from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.tables.producers import Result, Session
 from woodpecker.streaming.core.tables.transactions import Txn
 from woodpecker.streaming.settings import StreamSettings
@@ -190,6 +190,7 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
             kind=ErrorCode.LATER,
             message=f"{who}: {len(fold.sessions)} producers write here, and no more are taken now; try "
             "again later",
+            reason=TABLE_FULL,
             after_ms=TABLE_FULL_MS,
         )
     return None
@@ -302,6 +303,7 @@ def _may_begin(
         return Refusal(
             kind=ErrorCode.LATER,
             message=f"{len(fold.open)} transactions are open here; try again later",
+            reason=TABLE_FULL,
             after_ms=TABLE_FULL_MS,
         )
     return None

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.admission import (
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import follows
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 
 # A record with a create time far ahead of our clock would match all later lookups by time.
 AHEAD_MS = 3_600_000
@@ -84,8 +84,14 @@ def _session(
             text = f"{who}: sequence {held_back[1]} was refused for the moment and comes first"
             return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
         if not fold.kafka_sessions.has_room(tick, fold.limits):
-            text = f"{who}: {len(fold.kafka_sessions)} producers write here, no more are taken now"
-            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
+            text = (
+                f"{who} has to wait: {len(fold.kafka_sessions)} producers, counted per partition, "
+                f"have written to this log in the last {fold.limits.session_young_us // 60_000_000} "
+                "minutes; reuse producers, or spread the partitions over more logs"
+            )
+            return Refusal(
+                kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS, reason=TABLE_FULL
+            )
         return None
     if records.epoch < session.epoch:
         text = f"{who}: epoch {records.epoch} was replaced by {session.epoch}"

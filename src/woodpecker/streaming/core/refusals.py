@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 NOBODY = "nobody"  # the ``Refusal.reason`` when no connection could be made
+TABLE_FULL = (
+    "table full"  # the ``Refusal.reason`` when a log has too many producers or transactions
+)
 
 
 class ErrorCode(StrEnum):

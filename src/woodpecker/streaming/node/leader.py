@@ -135,7 +135,7 @@ class PchannelLeader:
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.listeners = TailListeners()
         self.rate = RateState()
-        self.counts = Counts(context.observer, name)
+        self.counts = Counts(context.observer, name, self.runtime)
         self.consumers = 0  # on all streams, including consumers that are still starting
         self.reading = 0  # consumers that read from the log instead of the tail buffer
         self.written_bytes = 0  # acknowledged since this leader started

@@ -6,6 +6,11 @@ from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
 from woodpecker.streaming.core.offsets import KafkaSession, session_after
 from woodpecker.streaming.core.tables.base import Table
 
+# Recent sessions are never evicted, because their producers may still retry. They may fill the
+# table to this multiple of its limit. Only admission reads this number. The fold of every version
+# accepts any number of recent sessions, so it can change without changing a fold [C10].
+OVERFLOW = 4
+
 
 class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
     """Holds the sessions by (vcid, producer id), longest idle first.
@@ -30,16 +35,20 @@ class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
 
     def has_room(self, tick: int, limits: TableLimits) -> bool:
         """Return whether a batch at ``tick`` may start a new session."""
-        if len(self) < limits.sessions:
+        if len(self) < OVERFLOW * limits.sessions:
             return True
         return next(iter(self.values())).last_tick < tick - limits.session_young_us
 
     def _make_room(self, tick: int, limits: TableLimits) -> None:
         """Evict the expired sessions, and the longest idle ones while the table is full."""
-        while self:
-            key, idlest = next(iter(self.items()))
+        # Collect first: a new iterator for each eviction would step over all the deleted rows.
+        evicted: list[tuple[int, int]] = []
+        for key, idlest in self.items():
             age_us = tick - idlest.last_tick
-            must_yield = len(self) >= limits.sessions and age_us > limits.session_young_us
+            is_full = len(self) - len(evicted) >= limits.sessions
+            must_yield = is_full and age_us > limits.session_young_us
             if age_us <= limits.session_forget_us and not must_yield:
-                return
+                break
+            evicted.append(key)
+        for key in evicted:
             del self[key]

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter as Tally
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge, Histogram
+from woodpecker.observability.refusals import Seldom
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.rates import Mode, RateState
-from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.ticks import Ticks
 
 _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 class Counts:
@@ -20,8 +25,9 @@ class Counts:
     The hot path only adds to plain integers, and ``tell`` flushes them once a second.
     """
 
-    def __init__(self, observer: Observer, pchannel: str) -> None:
+    def __init__(self, observer: Observer, pchannel: str, runtime: Runtime) -> None:
         self.is_silent = observer is SILENT
+        self._seldom = Seldom(runtime)
         self._observer = observer
         self._pchannel = pchannel
         self._batches = self._bytes = self._repeats = self._delivered = 0
@@ -49,8 +55,10 @@ class Counts:
         self._delivered += messages
 
     def refused(self, refusal: Refusal) -> None:
-        """Count a refused batch by its error code."""
+        """Count a refused batch by its error code, and log a full table once a minute."""
         self.add(Counter.STREAM_PRODUCE_REFUSED, kind=refusal.kind)
+        if refusal.reason == TABLE_FULL and self._seldom.add(self._pchannel, TABLE_FULL):
+            _log.warning("pchannel %s is at a limit: %s", self._pchannel, refusal.message)
 
     def add(self, name: Counter, n: int = 1, **labels: str) -> None:
         """Add to any other counter. This is slower, so use it for rare events."""
