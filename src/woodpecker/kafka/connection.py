@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
 from msgspec import Struct
 
+from woodpecker.host.sockets import keep_alive
 from woodpecker.kafka.ports import Outcome
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.bare import BARE, is_token, read_token, write_token
@@ -32,6 +31,7 @@ ORPHANED_MAX_BYTES = 256 << 20
 FIRST_REQUEST_S = 30.0
 # A client that reads nothing for this long is disconnected, because its responses hold memory.
 UNREAD_MS = 30_000
+PROBE_S = 15  # the silence after which TCP keepalive checks that the client still exists
 BUFFER_BYTES = 256 << 10  # shared by all connections
 KEPT_BYTES = 64 << 10  # the smallest buffer for an incomplete frame
 GROWTH = 4
@@ -106,6 +106,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._requests: deque[tuple[Request, int]] = deque()
         self._slots: deque[_Slot] = deque()
         self._held = 0
+        self._idle_ms = 0
         self._is_flushing = False
         self._is_reading = True
         self._is_last = False
@@ -127,16 +128,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.session.certified = tuple(
             value for part in subject for key, value in part if key == "commonName"
         )
-        if hasattr(socket, "TCP_USER_TIMEOUT"):
-            with suppress(OSError):  # the client has already disconnected
-                sock = transport.get_extra_info("socket")
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREAD_MS)
+        keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=UNREAD_MS)
         self._writable.set()
         self._connections.add(self)
         self._start_worker()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_lost = True
+        self.session.on_close()
         self._requests = deque(one for one in self._requests if _is_unacknowledged(one[0]))
         is_writing = self._beginning is not None and _is_unacknowledged(self._beginning)
         if self._is_dismissed or not (self._requests or is_writing) or not self._may_stay():
@@ -187,6 +186,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Parse and queue every complete frame in the buffer."""
         self._filled += nbytes
+        self._idle_ms = 0
         try:
             begin = self._skip(0)
             while self._filled - begin >= SIZE.size:
@@ -349,6 +349,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     # --- closing ---
+
+    def count_idle(self, passed_ms: int) -> int:
+        """Add to the time without any received byte or pending response, and return that time."""
+        is_busy = self._requests or self._slots
+        self._idle_ms = 0 if is_busy else self._idle_ms + passed_ms
+        return self._idle_ms
 
     def _hang_up(self, error: Exception) -> None:
         _log.warning("Kafka client %s at %s: %s", self.session.client, self.session.host, error)

@@ -15,8 +15,12 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import Session
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 
 CLOSE_WAIT_MS = 2_000.0
+# This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.
+IDLE_MS = 600_000
+IDLE_CHECK_MS = 30_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +76,7 @@ class KafkaServer:
         self._connections: set[KafkaConnection] = set()
         self._received = bytearray(BUFFER_BYTES)
         self._unwatch: Callable[[], None] = lambda: None
+        self._closing_idle: asyncio.Task[None] | None = None
 
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
         """Bind the addresses without serving yet, and return the listeners with their real ports.
@@ -100,6 +105,7 @@ class KafkaServer:
         """Start accepting connections and answering requests."""
         self._context = context
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
+        self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
         for server in self._servers:
             await server.start_serving()
 
@@ -111,6 +117,17 @@ class KafkaServer:
     def _answer_for(self, session: Session) -> Answer:
         context = replace(self._context, session=session)
         return functools.partial(answer, replace(context, topics=SeenTopics(context)))
+
+    async def _close_idle(self) -> None:
+        """Close idle connections. TCP keepalive misses a vanished client behind a proxy.
+
+        Counting rounds instead of reading a clock keeps that cost out of each request.
+        """
+        while True:
+            await self._runtime.sleep_ms(IDLE_CHECK_MS)
+            for connection in list(self._connections):
+                if connection.count_idle(IDLE_CHECK_MS) > IDLE_MS:
+                    connection.abort()
 
     def _recheck_permissions(self) -> None:
         """Close the connections whose login may no longer be valid.
@@ -133,6 +150,7 @@ class KafkaServer:
         self._unwatch()
         for server in self._servers:
             server.close()
+        await cancel_and_wait(self._closing_idle)
         for connection in list(self._connections):
             connection.close()
         until_ms = self._runtime.monotonic_ms() + CLOSE_WAIT_MS

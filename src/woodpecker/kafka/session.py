@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from woodpecker.kafka.ports import Connection
@@ -25,6 +26,7 @@ class Session:
         is_bare: Whether that login's messages have no header, as after SaslHandshake version 0.
         certified: The common names in the client's certificate, if it was asked for one.
         producers: What the back end remembers about this connection.
+        on_close: Is called when the connection has ended, to release what it holds.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
             until which later batches must wait for it.
@@ -42,4 +44,5 @@ class Session:
     is_bare: bool = False
     certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)
+    on_close: Callable[[], None] = lambda: None
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

@@ -23,12 +23,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Protocol
 
 from woodpecker.errors import Unavailable
+from woodpecker.host.sockets import keep_alive
 from woodpecker.runtime.runtime import SystemRuntime
 
 CONNECTIONS = 16
 SITE_CONNECTIONS = 64  # at most so many are answered by the site at once
 BODY_MAX_BYTES = 64 << 10
 REQUEST_TIMEOUT_S = 5.0  # to send a request, and for the next one on the same connection
+PROBE_S, DEAD_MS = 15, 30_000  # for streams, whose readers send nothing
 LOOP_TIMEOUT_S = 2.0  # the loop has to answer within this
 
 _CLOCK = SystemRuntime()
@@ -238,6 +240,12 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = REQUEST_TIMEOUT_S
     server_version = "woodpecker"
     sys_version = ""
+    # Headers and body are separate writes, so the body would wait for a delayed ACK.
+    disable_nagle_algorithm = True
+
+    def setup(self) -> None:
+        super().setup()
+        keep_alive(self.connection, after_s=PROBE_S, dead_ms=DEAD_MS)
 
     def do_GET(self) -> None:
         self._answer(with_body=True)

@@ -190,3 +190,15 @@ def test_addresses() -> None:
     for bad in ("host", "host:", ":1", "host:x", "host:70000", "host:-1", ""):
         with pytest.raises(InvalidRequest, match="use HOST:PORT"):
             parse_address(bad, "--listen")
+
+
+async def test_responses_are_not_delayed_and_silent_peers_are_probed(server: HttpServer) -> None:
+    reader, writer = await asyncio.open_connection(*parse_address(server.address, "address"))
+    writer.write(b"GET /fine HTTP/1.1\r\n\r\n")
+    await reader.readuntil(b"fine\n")
+    (accepted,) = server._server._open
+    nodelay = accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+    keepalive = accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    writer.close()
+    assert nodelay
+    assert keepalive

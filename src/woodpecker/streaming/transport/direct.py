@@ -12,6 +12,8 @@ from contextlib import suppress
 from struct import Struct
 from typing import cast
 
+from woodpecker.host.sockets import keep_alive
+
 _LENGTH = Struct(">I")
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # of the buffer
 JOINED_BYTES = 64 << 10  # up to here a copy costs less than a system call
@@ -109,7 +111,8 @@ class Direct(asyncio.BufferedProtocol):
         if self.lost.is_set():
             self._transport.abort()
         else:
-            _notice_silence(transport.get_extra_info("socket"))
+            # A firewall may drop this connection while that of gRPC stays open.
+            keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=DEAD_MS)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer[self._end :]
@@ -140,12 +143,3 @@ def _shut_down(sock: socket.socket | None) -> None:
     if sock is not None:
         with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as same:
             same.shutdown(socket.SHUT_RDWR)
-
-
-def _notice_silence(sock: socket.socket) -> None:
-    """A firewall may drop this connection while that of gRPC lives."""
-    with suppress(OSError, AttributeError):  # it has ended already, or this is not Linux
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_MS)

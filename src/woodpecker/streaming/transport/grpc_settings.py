@@ -16,6 +16,7 @@ class GrpcSettings:
         max_frame_bytes: largest frame, request or reply: above ``message_max_bytes`` of the service.
         keepalive_ms: a connection that has been silent for so long is asked whether it lives.
         keepalive_timeout_ms: without an answer for so long it is dead.
+        idle_ms: the server closes a connection that has had no call or stream for this long.
         handshake_ms: until a new connection must have spoken TLS and HTTP/2; a silent one ends then.
         request_ms: until the request of a call, or the first frame of a stream, must be there.
         connection_streams: open at once on one connection; further ones are refused.
@@ -27,6 +28,7 @@ class GrpcSettings:
     max_frame_bytes: int = 80 * MIB
     keepalive_ms: int = 10_000
     keepalive_timeout_ms: int = 5_000
+    idle_ms: int = 600_000
     handshake_ms: int = 5_000
     request_ms: int = 30_000
     connection_streams: int = 10_000
@@ -51,6 +53,7 @@ class GrpcSettings:
         return (
             *self._common(),
             ("grpc.server_handshake_timeout_ms", self.handshake_ms),
+            ("grpc.max_connection_idle_ms", self.idle_ms),
             ("grpc.so_reuseport", 0),  # two servers at one port would share it
             ("grpc.http2.min_ping_interval_without_data_ms", self.keepalive_ms // 2),
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import tracemalloc
 from typing import Any
 
@@ -16,6 +17,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport.grpc_bounds import VALUES_MAX, Parser, check_values, inner_of
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 from woodpecker.streaming.transport.grpc_server import GrpcServer
+from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import handler_pb2, values_pb2
 from woodpecker.testing.conformance.stream_transport import Service
@@ -107,6 +109,17 @@ async def test_a_server_says_so_and_lives_on() -> None:
             await call.write(data)
             assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
             assert said in await call.details()
+    await server.close()
+
+
+async def test_a_server_closes_a_connection_without_calls() -> None:
+    server = GrpcServer("127.0.0.1:0", SystemRuntime(), settings=GrpcSettings(idle_ms=200))
+    await server.start(Service().all)
+    async with grpc.aio.insecure_channel(server.address) as channel, asyncio.timeout(20):
+        for _ in range(2):
+            await channel.channel_ready()
+            await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
+            assert channel.get_state() is grpc.ChannelConnectivity.IDLE
     await server.close()
 
 

@@ -1,0 +1,50 @@
+"""Connections of clients that vanish, or that never send anything again, are closed."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+from tests.unit.kafka.service_kit import a_service, batch, produce_request
+
+from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection
+from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.testing.virtual import on_virtual_time
+
+MINUTE_MS = 60_000
+
+
+async def test_the_kernel_probes_a_silent_client():
+    connection = KafkaConnection(
+        lambda _: None, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
+    )
+    with (
+        socket.create_server(("127.0.0.1", 0)) as port,
+        socket.create_connection(port.getsockname()),
+    ):
+        near, _ = port.accept()
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, near)
+        is_probed = near.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        after_s = near.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+        connection.abort()
+        await asyncio.sleep(0)
+    assert is_probed
+    assert after_s < 60
+
+
+@on_virtual_time
+async def test_only_an_idle_connection_is_closed_after_ten_minutes():
+    async with a_service() as service:
+        idle, busy, waiting = service.connect(), service.connect(), service.connect()
+        await idle.create("slow")
+        await service.set_quota("slow", bytes_s=1)
+        await waiting.produce("slow", batch(bytes(1_000)))
+        waiting.send(produce_request("slow", batch(b"delayed for a quarter of an hour")))
+        for minutes, is_closed in ((9, False), (3, True)):
+            await busy.described("slow")
+            await service.runtime.sleep_ms(minutes * MINUTE_MS)
+            assert (idle.is_closed, busy.is_closed, waiting.is_closed) == (is_closed, False, False)
+        await service.set_quota("slow", bytes_s=1_000_000)
+        (topic,) = (await waiting.answer(ProduceRequest)).responses
+        assert topic.partition_responses[0].base_offset == 1
