@@ -33,10 +33,12 @@ from woodpecker.core.manifest import Anchor, End, Manifest, Options, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.core.retention import fold_due, spill_due
 from woodpecker.core.transitions import apply
-from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.metadata.history import History
+from woodpecker.runtime.retry import Backoff
 
 READ_BYTES = 4 << 20
+LISTING_TIMEOUT_MS = 120_000
 
 T = TypeVar("T")
 
@@ -375,13 +377,17 @@ class _Writing:
     async def _rest(self) -> None:
         """Objects of layers above, and cursors."""
         log_id, cursors = self._manifest.log_id, cursors_of(self._env)
+        written = set[str]()
         while True:
             kind, payload, where = await self._frames.next()
             if kind == form.TAIL:
+                await self._wait_until_listed(written)
                 return
             if kind == form.OBJECT:
                 name, data = form.unpack_named(payload, where=where)
-                await self._objects.write_stream(keys.caller_object(log_id, name), _once(data))
+                key = keys.caller_object(log_id, name)
+                await self._objects.write_stream(key, _once(data))
+                written.add(key)
             elif kind == form.CURSOR:
                 name, data = form.unpack_named(payload, where=where)
                 cursor = records.decode_cursor(data, where=where)
@@ -389,6 +395,20 @@ class _Writing:
                 if holders_of(name, cursor) is None:
                     cursor = replace(cursor, position=min(cursor.position, self._manifest.next_seq))
                     await cursors.change(log_id, name, partial(_always, cursor))
+
+    async def _wait_until_listed(self, missing: set[str]) -> None:
+        """Some stores list new objects late, and a restore finds its checkpoints by listing them."""
+        backoff = Backoff(self._env.runtime, timeout_ms=LISTING_TIMEOUT_MS)
+        while missing:
+            async for page in self._objects.list(keys.objects_prefix(self._manifest.log_id)):
+                missing -= {info.key for info in page}
+            if missing and backoff.is_overdue():
+                raise Unavailable(
+                    f"{self._objects.url} still does not list {min(missing)}, which was written "
+                    f"{LISTING_TIMEOUT_MS // 1000} s ago: try the import again later"
+                )
+            if missing:
+                await backoff.pause()
 
     async def _with_registers(self, segments: list[Segment]) -> Manifest:
         log_id, manifest, history = self._manifest.log_id, self._manifest, self._history

@@ -16,6 +16,7 @@ from woodpecker.client import export
 from woodpecker.core.membership import NodeRecord
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS
 from woodpecker.streaming.core.groups import Committed
@@ -263,3 +264,18 @@ async def test_channels_of_mode_quorum_do_not_wait_for_journals_that_are_not_the
     await backup.restore(site.client, tmp_path, lambda *_: None)
     assert (await site.env.catalog.read(LOG)).options.mode == mode
     assert ("woodpecker cluster mode quorum" in caplog.text) != has_journals
+
+
+@on_virtual_time
+async def test_a_restore_waits_for_listings_that_lag(tmp_path, monkeypatch):
+    async with busy_service() as (cluster, _, _):
+        await back_up(cluster, tmp_path)
+    plain, first_seen, clock = MemoryObjectStore.list, {}, asyncio.get_running_loop().time
+
+    async def late(self, prefix, *, start_after=""):
+        async for page in plain(self, prefix, start_after=start_after):
+            yield [one for one in page if first_seen.setdefault(one.key, clock()) + 3 <= clock()]
+
+    monkeypatch.setattr(MemoryObjectStore, "list", late)
+    async with restored(tmp_path) as (_, member):
+        assert VCID + 1 in member.leader.sequencer.fold.vchannels

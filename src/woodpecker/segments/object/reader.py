@@ -7,6 +7,7 @@ manifest. In the writer's own process the newest blocks come from memory (``tail
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
@@ -14,6 +15,7 @@ from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.object.tail import ObjectTail
 from woodpecker.segments.prefetch import Load, closing, in_order
@@ -23,6 +25,8 @@ PREFETCH_BLOCKS = 8
 PREFETCH_BYTES = 32 << 20
 USUAL_BLOCK_BYTES = 4 << 20  # the cut size; a listing would tell the true one
 FIRST_LOOK_MS, LAST_LOOK_MS = 20.0, 1_000.0
+MAX_PROBES_AT_ONCE = 32
+MAX_PROBES_BEFORE_LISTING = 62
 
 
 class ObjectSource:
@@ -178,9 +182,37 @@ class ObjectSource:
         tail = self._tail
         if tail is not None:
             return tail.count
+        # A follower asks by name, because some stores can only list a segment from its first key.
+        if known:
+            count = await self._count_by_name(known, known + MAX_PROBES_BEFORE_LISTING)
+            if count < known + MAX_PROBES_BEFORE_LISTING:
+                return count
+            known = count
+        # Some stores list new objects late, so the blocks may go on where the listing ends.
+        return await self._count_by_name(await self._count_listed(known), math.inf)
+
+    async def _count_by_name(self, count: int, limit: float) -> int:
+        """Ask for the blocks from ``count`` on, in growing rounds, until one is missing or ``limit`` exist."""
+        at_once = 2
+        while count < limit:
+            probes = [
+                self._runtime.spawn(self._objects.head(self._key(number)), "probe")
+                for number in range(count, count + at_once)
+            ]
+            try:
+                found = await asyncio.gather(*probes)
+            finally:
+                await cancel_and_wait(*probes)
+            for info in found:
+                if info is None or endmark.is_mark_size(info.size):
+                    return count
+                count += 1
+            at_once = min(2 * at_once, MAX_PROBES_AT_ONCE)
+        return count
+
+    async def _count_listed(self, count: int) -> int:
         prefix = keys.segment_prefix(self._ref.log_id, self._ref.segment.id)
-        start_after = self._key(known - 1) if known else ""
-        count = known
+        start_after = self._key(count - 1) if count else ""
         async for page in self._objects.list(prefix, start_after=start_after):
             for info in page:
                 is_next = keys.parse_block(info.key)[2] == count

@@ -153,12 +153,21 @@ class ObjectSegments:
         return block
 
     async def _total_bytes(self, ref: SegmentRef, count: int) -> int:
-        total = 0
-        async for page in self._objects.list(keys.segment_prefix(ref.log_id, ref.segment.id)):
-            for info in page:
-                number = keys.parse_block(info.key)[2]
-                total += info.size if number < count else 0
-        return total
+        listed = {
+            keys.parse_block(info.key)[2]: info.size
+            async for page in self._objects.list(keys.segment_prefix(ref.log_id, ref.segment.id))
+            for info in page
+        }
+        total = sum(size for number, size in listed.items() if number < count)
+        # Some stores list new objects late.
+        loads = (
+            Load(size_bytes=HEADER_BYTES, start=partial(self._read_header, ref, number))
+            for number in range(count)
+            if number not in listed
+        )
+        headers = in_order(self._runtime, loads, max_loads=READS_AT_ONCE, max_bytes=1 << 20)
+        async with closing(headers):
+            return total + sum([header.size_bytes async for header in headers])
 
     def source(self, ref: SegmentRef) -> ObjectSource:
         """Reader of the blocks, OPEN or CLOSED."""
