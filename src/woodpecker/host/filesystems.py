@@ -29,16 +29,28 @@ def is_local(path: Path) -> bool:
 
 def file_system_of(path: Path) -> str:
     """Return the file system type of ``path``, which need not exist yet, or "unknown"."""
+    return _mount_of(path)[0]
+
+
+def caches_missing_files(path: Path) -> bool:
+    """Return whether ``path`` is on an NFS mount that remembers for a while that a file is absent."""
+    kind, options = _mount_of(path)
+    is_off = {"lookupcache=pos", "lookupcache=positive", "lookupcache=none", "noac"} & set(options)
+    return kind in ("nfs", "nfs4") and not is_off
+
+
+def _mount_of(path: Path) -> tuple[str, list[str]]:
+    """Return the type and the options of the file system that holds ``path``."""
     real = os.path.realpath(path)
-    best, kind = "", UNKNOWN
+    best, kind, options = "", UNKNOWN, ""
     try:
         lines = _MOUNTS.read_text().splitlines()
     except OSError:
-        return kind
+        return kind, []
     for line in lines:
         fields, _, rest = line.partition(" - ")
         mount = fields.split()[4].encode().decode("unicode_escape")
         inside = real == mount or real.startswith(mount.rstrip("/") + "/")
         if inside and len(mount) >= len(best):
-            best, kind = mount, rest.split()[0]
-    return kind
+            best, kind, options = mount, rest.split()[0], rest.split()[-1]
+    return kind, options.split(",")

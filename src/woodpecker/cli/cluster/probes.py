@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.host.filesystems import file_system_of, is_local
+from woodpecker.host.filesystems import caches_missing_files, file_system_of, is_local
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
 
@@ -71,6 +71,9 @@ def probe_directory(path: Path, found: Findings) -> Path | None:
     found.add("directory", ok=True, detail=f"{path} {made}")
     kind = "local" if is_local(base) else "network or unknown"
     found.add("file system", ok=None, detail=f"{file_system_of(base)} ({kind})")
+    if caches_missing_files(base):
+        advice = "files made on other machines may stay hidden for a minute: mount with lookupcache=positive"
+        found.add("NFS", ok=None, detail=advice)
     free = shutil.disk_usage(base).free
     found.figures["free_bytes"] = free
     is_enough = free >= FREE_LIMIT_BYTES
