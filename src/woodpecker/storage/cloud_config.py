@@ -20,7 +20,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
-from woodpecker.storage.cloud_profile import AwsProfile, read_profile, read_region
+from woodpecker.storage.cloud_profile import AwsProfile, read_location, read_profile
 from woodpecker.storage.url import StoreSettings
 
 if TYPE_CHECKING:
@@ -95,18 +95,21 @@ def sorts_listings(settings: StoreSettings, env: Mapping[str, str]) -> bool:
     S3 and GCS promise it. Compatible services often sort directories first, and so does Azure in accounts
     with hierarchical names, unless the user knows better.
     """
-    compatible = (
-        settings.scheme in ("az", *SERVICES)
-        or settings.endpoint
-        or any(settings.scheme == "s3" and env.get(name) for name in _S3_ENDPOINTS)
-    )
+    compatible = settings.scheme in ("az", *SERVICES) or _endpoint(settings, env)
     return not is_express(settings) and (settings.sorted_listing or not compatible)
 
 
 def place_of(settings: StoreSettings, env: Mapping[str, str]) -> tuple[str, str, str]:
     """Which place a URL means: one bucket name may stand for buckets of several servers."""
-    named = (env.get(name) for name in _S3_ENDPOINTS if settings.scheme == "s3")
-    return settings.url, _first(settings.endpoint, *named).rstrip("/"), settings.account
+    return settings.url, _endpoint(settings, env).rstrip("/"), settings.account
+
+
+def _endpoint(settings: StoreSettings, env: Mapping[str, str]) -> str:
+    """Return the endpoint of the options, else of the environment, else of the AWS files."""
+    if settings.endpoint or settings.scheme != "s3":
+        return settings.endpoint
+    named = _first(*(env.get(name) for name in _S3_ENDPOINTS))
+    return named or read_location(settings.profile, env).endpoint
 
 
 def is_loopback(endpoint: str) -> bool:
@@ -126,31 +129,22 @@ def _s3(
     headers: Mapping[str, str] | None = None,
 ) -> S3Store:
     profile = _keys(settings, env)
-    endpoint = _first(
-        settings.endpoint, *(env.get(name) for name in _S3_ENDPOINTS), profile.endpoint
-    )
-    region = _first(
-        settings.region, env.get("AWS_REGION"), env.get("AWS_DEFAULT_REGION"), profile.region
-    )
+    endpoint = _endpoint(settings, env)
+    region = _first(settings.region, env.get("AWS_REGION"), env.get("AWS_DEFAULT_REGION"))
+    if not region and settings.scheme == "s3":
+        region = _region_of_files(settings, env, endpoint)
     private = not endpoint.startswith("http://") or is_loopback(endpoint)
     config: dict[str, Any] = {
         "region": region or "us-east-1",
         "unsigned_payload": private,
-        "virtual_hosted_style_request": settings.virtual_host,
+        "virtual_hosted_style_request": settings.virtual_host or settings.cname,
         "conditional_put": "etag",
         "s3_express": is_express(settings),
     }
     if checksum:
         config["checksum_algorithm"] = "SHA256"
-    if endpoint:
-        inside = settings.virtual_host and not urlsplit(endpoint).netloc.startswith(
-            f"{settings.bucket}."
-        )
-        if inside and is_address(endpoint):
-            raise InvalidRequest(
-                f"{settings.url}: virtual_host=true needs an endpoint with a name, not {endpoint}"
-            )
-        full = endpoint.replace("://", f"://{settings.bucket}.", 1) if inside else endpoint
+    if endpoint or settings.cname:
+        full = _with_bucket(settings, endpoint)
         config |= {"endpoint": full, "aws_endpoint_url_s3": full}
     if settings.kms_key_id:
         if is_express(settings):
@@ -171,6 +165,30 @@ def _s3(
     )
 
 
+def _region_of_files(settings: StoreSettings, env: Mapping[str, str], endpoint: str) -> str:
+    """A URL with keys of its own takes the region of the files only together with their endpoint."""
+    location = read_location(settings.profile, env)
+    has_own_keys = settings.anonymous or settings.access_key_id
+    goes_there = endpoint and endpoint == location.endpoint
+    return location.region if goes_there or not has_own_keys else ""
+
+
+def _with_bucket(settings: StoreSettings, endpoint: str) -> str:
+    """Return the endpoint with the bucket in its host name, if the options ask for that."""
+    if not endpoint:
+        raise InvalidRequest(
+            f"{settings.url}: cname=true needs endpoint=https://DOMAIN, the bucket's custom domain"
+        )
+    has_bucket = settings.cname or urlsplit(endpoint).netloc.startswith(f"{settings.bucket}.")
+    if has_bucket or not settings.virtual_host:
+        return endpoint
+    if is_address(endpoint):
+        raise InvalidRequest(
+            f"{settings.url}: virtual_host=true needs an endpoint with a name, not {endpoint}"
+        )
+    return endpoint.replace("://", f"://{settings.bucket}.", 1)
+
+
 def _keys(settings: StoreSettings, env: Mapping[str, str]) -> AwsProfile:
     # the order of the AWS command line: option, environment, web identity, files, then the machine's role
     if settings.anonymous or settings.access_key_id:
@@ -180,10 +198,9 @@ def _keys(settings: StoreSettings, env: Mapping[str, str]) -> AwsProfile:
             access_key_id=env["AWS_ACCESS_KEY_ID"],
             secret_access_key=env.get("AWS_SECRET_ACCESS_KEY", ""),
             session_token=env.get("AWS_SESSION_TOKEN", ""),
-            region=read_region(env),
         )
     if not settings.profile and env.get("AWS_WEB_IDENTITY_TOKEN_FILE") and env.get("AWS_ROLE_ARN"):
-        return AwsProfile(region=read_region(env))  # obstore takes that role
+        return AwsProfile()  # obstore takes that role
     return read_profile(settings.profile, env)
 
 

@@ -83,9 +83,9 @@ def as_s3(settings: StoreSettings, env: Mapping[str, str]) -> StoreSettings:
         raise InvalidRequest(
             f"{settings.url}: no region: add ?region=... or set {service.regions[0]}"
         )
-    if not endpoint:
+    if not (endpoint or settings.cname):
         endpoint = service.endpoint.format(region)
-    elif "://" not in endpoint:  # as the services' own tools have it
+    elif endpoint and "://" not in endpoint:  # as the services' own tools have it
         endpoint = f"https://{endpoint}"
     return replace(
         found,

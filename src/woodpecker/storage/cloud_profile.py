@@ -1,78 +1,146 @@
-"""Static AWS credentials from the shared files, which obstore does not read by itself."""
+"""Reads keys, region and endpoint from the shared AWS files, which obstore does not read."""
 
 from __future__ import annotations
 
 import configparser
+import functools
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import home_of
+
+_log = logging.getLogger("woodpecker.storage")
+
+# With one of these, AWS's own tools act as another identity than the profile's keys.
+_NOT_FOLLOWED = ("role_arn", "credential_process", "sso_session", "sso_start_url", "login_session")
+_ADVICE = "export its keys (aws configure export-credentials --format env)"
+
+_Sections = Mapping[str, Mapping[str, str]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AwsProfile:
-    """What a profile says; empty where it says nothing."""
+    """A profile's static keys, which are empty if it has none."""
 
     access_key_id: str = ""
     secret_access_key: str = field(default="", repr=False)
     session_token: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AwsLocation:
+    """Where a profile sends requests to S3. The fields are empty if it does not say."""
+
     region: str = ""
     endpoint: str = ""
 
 
 def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
-    """Read ``~/.aws/credentials`` and ``~/.aws/config`` (or the files ``AWS_*_FILE`` name).
+    """Return the keys of ``profile``, else of ``AWS_PROFILE``, else of the default profile.
 
-    ``profile`` is the one asked for by option; else ``AWS_PROFILE``; else ``default``, whose absence
-    is no error.
     Raises:
-        InvalidRequest: the profile that was asked for is missing, or has no static keys.
+        InvalidRequest: a file is unreadable, or a profile that was asked for by name is missing or
+            gets its keys in a way that is not followed.
     """
-    home = (home_of(env) or Path("/")) / ".aws"
-    credentials_file = Path(env.get("AWS_SHARED_CREDENTIALS_FILE") or home / "credentials")
-    config_file = Path(env.get("AWS_CONFIG_FILE") or home / "config")
-    wanted = profile or env.get("AWS_PROFILE") or env.get("AWS_DEFAULT_PROFILE") or ""
+    wanted = _wanted(profile, env)
     name = wanted or "default"
-    section = "default" if name == "default" else f"profile {name}"
-    config = _section(config_file, section)
-    values = {**config, **_section(credentials_file, name)}
+    config_file, credentials_file = _files(env)
+    values = _values(name, _sections(config_file), _sections(credentials_file))
     if wanted and not values:
         raise InvalidRequest(
             f"AWS profile {name!r} is neither in {credentials_file} nor in {config_file}"
         )
-    if wanted and not values.get("aws_access_key_id"):
+    key_id = values.get("aws_access_key_id", "")
+    setting = next((one for one in _NOT_FOLLOWED if values.get(one)), None)
+    if setting and wanted and not key_id:
         raise InvalidRequest(
-            f"AWS profile {name!r} has no aws_access_key_id; sign-on, role and process profiles "
-            f"are not read: export their keys (aws configure export-credentials --format env)"
+            f"AWS profile {name!r} has no aws_access_key_id, and {setting} is not followed: {_ADVICE}"
+        )
+    if setting:
+        used = "the keys of the profile" if key_id else "the machine's role"
+        _warn_once(
+            f"AWS profile {name!r}: {setting} is not followed, so requests use {used}. "
+            f"To act as the AWS command line does, {_ADVICE}"
         )
     return AwsProfile(
-        access_key_id=values.get("aws_access_key_id", ""),
+        access_key_id=key_id,
         secret_access_key=values.get("aws_secret_access_key", ""),
         session_token=values.get("aws_session_token", ""),
-        region=values.get("region", ""),
-        endpoint=values.get("endpoint_url", ""),
     )
 
 
-def read_region(env: Mapping[str, str]) -> str:
-    """The region that the files give; it counts also where the keys come from elsewhere."""
-    home = (home_of(env) or Path("/")) / ".aws"
-    name = env.get("AWS_PROFILE") or env.get("AWS_DEFAULT_PROFILE") or "default"
-    section = "default" if name == "default" else f"profile {name}"
-    try:
-        return _section(Path(env.get("AWS_CONFIG_FILE") or home / "config"), section).get(
-            "region", ""
+def read_location(profile: str, env: Mapping[str, str]) -> AwsLocation:
+    """Return the profile's region and endpoint, which count wherever the keys come from.
+
+    Raises: InvalidRequest: the profile names a ``services`` section that is missing.
+    """
+    name = _wanted(profile, env) or "default"
+    config_file, credentials_file = _files(env)
+    config = _sections_if_readable(config_file)
+    values = _values(name, config, _sections_if_readable(credentials_file))
+    region = values.get("region", "")
+    ignore = "ignore_configured_endpoint_urls"
+    if (env.get(f"AWS_{ignore.upper()}") or values.get(ignore, "")).lower() == "true":
+        return AwsLocation(region=region)
+    section = f"services {values.get('services', '')}"
+    if values.get("services") and section not in config:
+        raise InvalidRequest(
+            f"AWS profile {name!r} refers to [{section}], which {config_file} lacks: add it, or "
+            "remove the profile's setting services"
         )
-    except InvalidRequest:  # nobody asked for these files
-        return ""
+    # The settings of one service are the indented lines below its name.
+    lines = (line.partition("=") for line in config.get(section, {}).get("s3", "").splitlines())
+    of_s3 = {key.strip(): value.strip() for key, _, value in lines}
+    endpoint = of_s3.get("endpoint_url") or values.get("endpoint_url", "")
+    return AwsLocation(region=region, endpoint=endpoint)
 
 
-def _section(path: Path, name: str) -> dict[str, str]:
+def _wanted(profile: str, env: Mapping[str, str]) -> str:
+    return profile or env.get("AWS_PROFILE") or env.get("AWS_DEFAULT_PROFILE") or ""
+
+
+def _files(env: Mapping[str, str]) -> tuple[Path, Path]:
+    home = (home_of(env) or Path("/")) / ".aws"
+    return (
+        Path(env.get("AWS_CONFIG_FILE") or home / "config"),
+        Path(env.get("AWS_SHARED_CREDENTIALS_FILE") or home / "credentials"),
+    )
+
+
+def _values(name: str, config: _Sections, credentials: _Sections) -> dict[str, str]:
+    section = "default" if name == "default" else f"profile {name}"
+    return {**config.get(section, {}), **credentials.get(name, {})}
+
+
+def _sections(path: Path) -> _Sections:
+    try:
+        data = path.read_bytes()
+    except OSError:
+        return {}
     parser = configparser.ConfigParser(interpolation=None, default_section="\0none")
     try:
-        parser.read(path, encoding="utf-8")
-    except (configparser.Error, UnicodeDecodeError, OSError) as error:
+        parser.read_string(decode_text(data, str(path)), str(path))
+    except configparser.Error as error:
         raise InvalidRequest(f"{path} cannot be read as AWS settings: {error}") from error
-    return dict(parser[name]) if parser.has_section(name) else {}
+    return {name: dict(parser[name]) for name in parser.sections()}
+
+
+def _sections_if_readable(path: Path) -> _Sections:
+    """A broken file must not stop a program that has its keys from elsewhere."""
+    try:
+        return _sections(path)
+    except InvalidRequest:
+        _warn_once(
+            f"{path} cannot be read as AWS settings, so its region and endpoint are not used"
+        )
+        return {}
+
+
+@functools.cache
+def _warn_once(text: str) -> None:
+    """The files are read for each session and each renewal of credentials."""
+    _log.warning("%s", text)

@@ -30,13 +30,13 @@ OPTIONS: Mapping[Scheme, tuple[str, ...]] = {
     "file": (),
     "memory": (),
     "s3": (
-        *_CLOUD, "region", "virtual_host", "express", "kms_key_id", "quoted_etags", "profile",
+        *_CLOUD, "region", "virtual_host", "cname", "express", "kms_key_id", "quoted_etags", "profile",
         *_KEYS,
     ),
     "gs": (*_CLOUD, "service_account"),
     "az": (*_CLOUD, "account", "account_key", "sas_token"),
-    "oss": (*_CLOUD, "region", *_KEYS),
-    "cos": (*_CLOUD, "region", *_KEYS),
+    "oss": (*_CLOUD, "region", "cname", *_KEYS),
+    "cos": (*_CLOUD, "region", "cname", *_KEYS),
 }  # fmt: skip
 
 
@@ -56,6 +56,7 @@ class StoreSettings:
     connect_timeout_ms: int = 5_000
     region: str = ""
     virtual_host: bool = False  # bucket in the host name instead of the path
+    cname: bool = False  # the endpoint is a custom domain that stands for the bucket
     express: bool = False  # S3 Express One Zone; implied by a bucket name ending in --x-s3
     kms_key_id: str = ""  # encrypt with this KMS key (SSE-KMS)
     sorted_listing: bool = False  # trust a compatible service to list by bytes (no effect on AWS)

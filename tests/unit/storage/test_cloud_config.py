@@ -4,7 +4,7 @@ import pytest
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.storage.cloud_config import is_express, is_loopback, open_store, sorts_listings
-from woodpecker.storage.cloud_profile import read_profile
+from woodpecker.storage.cloud_profile import AwsLocation, read_location, read_profile
 from woodpecker.storage.url import parse_store_url
 
 NO_FILES = {"HOME": "/nonexistent"}
@@ -149,10 +149,11 @@ def test_bad_files_and_settings_are_invalid_requests(tmp_path):
 def test_profiles(home):
     assert read_profile("", home).access_key_id == "DEF"
     assert read_profile("", home).secret_access_key == "defsecret%"
-    assert read_profile("", home).region == "eu-central-1"
+    assert read_location("", home).region == "eu-central-1"
     team = read_profile("team", home)
     assert (team.access_key_id, team.session_token) == ("TEAM", "t")
-    assert (team.region, team.endpoint) == ("us-west-2", "https://s3.example.org")
+    location = AwsLocation(region="us-west-2", endpoint="https://s3.example.org")
+    assert read_location("team", home) == location
     assert read_profile("", {**home, "AWS_PROFILE": "team"}) == team
     assert read_profile("", NO_FILES).access_key_id == ""
     assert "defsecret" not in repr(read_profile("", home))
