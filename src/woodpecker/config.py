@@ -211,7 +211,8 @@ _STREAMING = (
         bounds=", ".join(BOUNDS["mode"].choices),
     ),
     _number(
-        "streaming.pchannels", "made in a new store; more can be added, none removed",
+        "streaming.pchannels",
+        "shared logs in a new store; more can be added, none removed (by default one for each process)",
         STREAM_DEFAULTS.pchannels, 1, 4096,
     ),
     _number(

@@ -12,9 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.logstore.settings import NodeSettings
+from woodpecker.streaming.codec.records import COUNTERS
+from woodpecker.streaming.core.records import Counters
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 LEAST_BYTES = 1 << 20
+MOST_QUEUES = 16
 _NODE = NodeSettings(node="any")
 JOURNAL = {"queue_max_bytes": _NODE.queue_max_bytes, "cache_bytes": _NODE.cache_bytes}
 
@@ -52,11 +56,21 @@ def _ways(path: str) -> Iterator[Path]:
     yield from here.parents
 
 
+async def pchannels_to_fit(records: StreamRecords, settings: StreamSettings) -> int:
+    """Return the number of pchannels whose queues must fit into memory. Raises: Unavailable.
+
+    A store can have more than the settings would create. Hundreds of dedicated logs are rarely all
+    congested at once, so only the first few of a store's logs count.
+    """
+    stored = (await records.load(COUNTERS)).record or Counters()
+    return max(settings.new_pchannels, min(stored.pchannels, MOST_QUEUES))
+
+
 def streaming_within(
-    settings: StreamSettings, available: int, *, has_journal: bool
+    settings: StreamSettings, available: int, pchannels: int, *, has_journal: bool
 ) -> StreamSettings:
     """The settings of channels with as much as fits."""
-    share = _share(settings.pchannels, available, has_journal=has_journal)
+    share = _share(pchannels, available, has_journal=has_journal)
     less = {
         name: max(LEAST_BYTES, int(share * usual))
         for name in ("tail_bytes", "queue_bytes")

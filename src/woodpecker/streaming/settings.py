@@ -13,7 +13,11 @@ MIB = 1 << 20
 class StreamSettings:
     """Limits and defaults of coordinator, nodes and clients."""
 
-    pchannels: int = 16  # made by the first coordinator of a store; at most 4,096
+    # The number of shared pchannels in a new store. None: ``first_pchannels`` at first, and more
+    # when nodes outnumber them.
+    pchannels: int | None = None
+    # A channel never changes its log, so the first member creates logs for the next two as well.
+    first_pchannels: int = 3
     vchannels_per_pchannel: int = 100_000
     message_max_bytes: int = 64 * MIB
     batch_max_bytes: int = 16 * MIB
@@ -57,6 +61,11 @@ class StreamSettings:
     broadcast_targets: int = 1000
     broadcast_payload_bytes: int = 64 << 10
     append_timeout_ms: int = 20_000  # of the writers of pchannels
+
+    @property
+    def new_pchannels(self) -> int:
+        """The number of pchannels that the first coordinator of a store creates."""
+        return self.pchannels or self.first_pchannels
 
 
 DEFAULTS = StreamSettings()

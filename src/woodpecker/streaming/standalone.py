@@ -14,10 +14,10 @@ from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 
 NAME = "standalone"
-PCHANNELS = 4
+PCHANNELS = 1
 # With a single process the timeouts can be short: it leads again within 3 s of a crash.
 SETTINGS = replace(
-    DEFAULTS, pchannels=PCHANNELS, expected_nodes=1, beat_ms=1_000, session_ttl_ms=3_000
+    DEFAULTS, first_pchannels=PCHANNELS, expected_nodes=1, beat_ms=1_000, session_ttl_ms=3_000
 )
 # For stores in which each heartbeat is a request that costs money.
 BUCKET_SETTINGS = replace(SETTINGS, beat_ms=10_000, session_ttl_ms=30_000)

@@ -34,11 +34,11 @@ def test_the_lowest_limit_counts(tmp_path: Path, groups: str, limits: dict[str, 
 
 def test_all_buffers_of_a_member_take_half_at_most_and_what_was_set_stays() -> None:
     for available in (256 * MIB, 512 * MIB, 64 << 30):
-        stream = streaming_within(DEFAULTS, available, has_journal=True)
-        journal = journal_within(JOURNAL, available, DEFAULTS.pchannels)
-        together = stream.tail_bytes + stream.pchannels * stream.queue_bytes + sum(journal.values())
+        stream = streaming_within(DEFAULTS, available, 16, has_journal=True)
+        journal = journal_within(JOURNAL, available, 16)
+        together = stream.tail_bytes + 16 * stream.queue_bytes + sum(journal.values())
         assert together <= available / 2
     assert (stream, journal) == (DEFAULTS, JOURNAL)
     chosen = replace(DEFAULTS, tail_bytes=300 * MIB)
-    assert streaming_within(chosen, 256 * MIB, has_journal=True).tail_bytes == 300 * MIB
+    assert streaming_within(chosen, 256 * MIB, 16, has_journal=True).tail_bytes == 300 * MIB
     assert journal_within({**JOURNAL, "cache_bytes": 0}, 256 * MIB, 16)["cache_bytes"] == 0

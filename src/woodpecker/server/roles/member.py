@@ -42,6 +42,7 @@ from woodpecker.server.roles.streaming import (
     StreamingRole,
     console_of,
     keyring_of,
+    queues_of,
 )
 from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.settings import DEFAULTS
@@ -157,16 +158,17 @@ class JoiningRole:
             await dialer.close()
         self._streaming.be(replace(serving.roles, node=seat.name, host=host_id(), claim=seat.claim))
         if settings.directory is not None:
-            self.journal = JournalChild(self._journal_values(seat.name, process), process.runtime)
+            values = await self._journal_values(seat.name, process)
+            self.journal = JournalChild(values, process.runtime)
             process.parts.push_async_callback(self.journal.close)
 
-    def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
+    async def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
         settings = self._settings
         listen, _ = parse_address(settings.serving.listen, "--host")
         host, _ = parse_address(str(settings.serving.advertise), "--advertise")
-        stream = settings.serving.stream or DEFAULTS
+        pchannels = await queues_of(process, settings.serving.stream or DEFAULTS)
         return {
-            **journal_within(settings.journal, available_bytes(), stream.pchannels),
+            **journal_within(settings.journal, available_bytes(), pchannels),
             "node": name,
             "dir": str(settings.directory),
             "listen": f"{listen}:{settings.journal_port}",

@@ -25,7 +25,7 @@ from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
-from woodpecker.server.memory import available_bytes, streaming_within
+from woodpecker.server.memory import available_bytes, pchannels_to_fit, streaming_within
 from woodpecker.server.process import ProcessBase, is_on
 from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.kafka import KafkaRole, KafkaSettings, make_kafka_settings, near
@@ -220,11 +220,7 @@ class StreamingRole:
             dialer,
             settings.roles,
             address=address,
-            settings=streaming_within(
-                settings.stream or alone_with(settings.chosen, settings_for(store)),
-                available_bytes(),
-                has_journal=bool(settings.roles.host),
-            ),
+            settings=await self._stream_settings(process),
             observer=process.observer,
             keyring=keyring,
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
@@ -253,6 +249,14 @@ class StreamingRole:
             store=url,
             pid=os.getpid(),
         )
+
+    async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
+        """Return the settings that suit the store and fit into this machine's memory."""
+        settings = self._settings
+        stream = settings.stream or alone_with(settings.chosen, settings_for(await process.store()))
+        pchannels = await queues_of(process, stream)
+        has_journal = bool(settings.roles.host)
+        return streaming_within(stream, available_bytes(), pchannels, has_journal=has_journal)
 
     async def withdraw_from_kafka(self, process: process.Process[Any]) -> None:
         """Remove any Kafka addresses recorded under this node's name, as it serves none itself."""
@@ -404,6 +408,12 @@ async def keyring_of(process: process.Process[Any], access: Access) -> Keyring:
     keyring = Keyring(access, process.runtime)
     keyring.keep(rules.secrets)
     return keyring
+
+
+async def queues_of(process: process.Process[Any], stream: StreamSettings) -> int:
+    """Return the number of pchannels for whose queues the process plans its memory."""
+    records = StreamRecords((await process.store()).environment.catalog.store, process.runtime)
+    return await process.patiently(lambda: pchannels_to_fit(records, stream))
 
 
 def console_of(process: process.Process[Any], role: StreamingRole) -> Site:

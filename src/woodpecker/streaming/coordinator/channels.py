@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
@@ -17,6 +17,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
+from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
@@ -64,7 +65,7 @@ class ChannelManager:
 
     Args:
         pchannels: returns the current pchannels by name.
-        add_own: creates that many dedicated pchannels, each for a single channel.
+        maker: creates more pchannels.
     """
 
     def __init__(
@@ -72,13 +73,13 @@ class ChannelManager:
         context: CoordinatorContext,
         owners: Owners,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
-        add_own: Callable[[int], Awaitable[None]],
+        maker: Pchannels,
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
-        self._placing = Placing(context.runtime, pchannels, limit, add_own)
+        self._placing = Placing(context.runtime, pchannels, limit, maker)
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._looks = asyncio.Semaphore(LOOKS_AT_ONCE)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import replace
@@ -17,6 +18,7 @@ from woodpecker.streaming.metadata.store import Stored
 
 MOST_PCHANNELS = 4096
 RETRY_LIMIT_MS = 5_000.0
+LOAD_PATIENCE_S = 5.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -28,17 +30,25 @@ class Pchannels:
 
     Args:
         adopt: is called once for each pchannel that was loaded or created.
+        nodes: returns the number of nodes that may be given a pchannel now.
     """
 
     def __init__(
-        self, context: CoordinatorContext, adopt: Callable[[Stored[PchannelRecord]], None]
+        self,
+        context: CoordinatorContext,
+        adopt: Callable[[Stored[PchannelRecord]], None],
+        nodes: Callable[[], int],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
         self._make_log = context.make_log
-        self._first_count = context.settings.pchannels
+        self._first_count = context.settings.new_pchannels
+        self._is_fixed = context.settings.pchannels is not None
         self._adopt = adopt
+        self._nodes = nodes
         self._known: set[str] = set()
+        self._shared = 0
+        self._loaded = asyncio.Event()
 
     async def run(self) -> None:
         """Read all, and make those that are missing; again until it has worked."""
@@ -54,7 +64,39 @@ class Pchannels:
                     _log.warning("pchannels cannot be read or made yet: %s", error)
                 await backoff.pause()
                 continue
+            self._loaded.set()
             return
+
+    async def grow(self, least: int) -> bool:
+        """Add shared pchannels until there are ``least``, and one for each node.
+
+        This is called before new channels are placed, and not when a node joins. A node that only
+        replaces another therefore adds no log. If the operator chose a number, nothing is added.
+
+        Returns: whether any were added.
+        Raises: Refused (LATER): the pchannels are not loaded yet. Unavailable, OutcomeUnknown.
+        """
+        if self._is_fixed:
+            return False
+        try:
+            async with asyncio.timeout(LOAD_PATIENCE_S):
+                await self._loaded.wait()
+        except TimeoutError:
+            text = "the pchannels are still being loaded: try again"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500)) from None
+        missing = max(least, self._nodes()) - self._shared
+        target = min(len(self._known) + missing, MOST_PCHANNELS)
+        if target <= len(self._known):
+            return False
+
+        def more(before: Counters | None) -> Counters:
+            counters = self._wanted(before)
+            return replace(counters, pchannels=max(counters.pchannels, target))
+
+        await self._records.change(COUNTERS, more)
+        await self._make_missing(target)
+        _log.info("there are now %d shared pchannels", self._shared)
+        return True
 
     async def add(self, count: int, *, is_own: bool = False) -> None:
         """So many more; ``is_own``: each for one channel alone. Raises: Refused(INVALID): too many; Unavailable, OutcomeUnknown: ask again."""
@@ -89,6 +131,7 @@ class Pchannels:
     def _take(self, name: str, stored: Stored[PchannelRecord]) -> None:
         if name not in self._known:
             self._known.add(name)
+            self._shared += not stored.record.is_own
             self._adopt(stored)
 
 

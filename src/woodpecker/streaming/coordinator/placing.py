@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
+from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
@@ -22,7 +24,7 @@ class Placing:
     Args:
         pchannels: returns the current pchannels by name.
         limit: the most channels that one pchannel may have.
-        add: creates that many dedicated pchannels, each for a single channel.
+        maker: creates more pchannels.
 
     Attributes:
         counts: the number of channels in each pchannel.
@@ -33,16 +35,16 @@ class Placing:
         runtime: Runtime,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         limit: int,
-        add: Callable[[int], Awaitable[None]],
+        maker: Pchannels,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self._runtime = runtime
         self._pchannels = pchannels
         self._limit = limit
-        self._add = add
+        self._maker = maker
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
-        self._began_ms = runtime.monotonic_ms()
+        self._newest_ms = runtime.monotonic_ms()  # when the term began or shared logs were added
 
     def begun(self, pchannel: str) -> None:
         """A channel is there from now on."""
@@ -55,21 +57,32 @@ class Placing:
         With patience where all have just started: pchannels have owners in a moment then. Later it is said at
         once: a caller whose time is up while it asks cannot know that nothing was done.
 
-        Raises: Refused: INVALID, LATER.
+        Raises: Refused: INVALID, LATER. Unavailable, OutcomeUnknown.
         """
+        if not wanted:
+            await self._make_room(1)
         while True:
             try:
                 return self._place(wanted)
             except Refused as error:
-                is_young = self._runtime.monotonic_ms() - self._began_ms < PATIENCE_MS
+                is_young = self._runtime.monotonic_ms() - self._newest_ms < PATIENCE_MS
                 if error.refusal.kind is not ErrorCode.LATER or not is_young:
                     raise
             await self._runtime.sleep_ms(PLACE_AGAIN_MS)
 
+    async def _make_room(self, count: int) -> None:
+        """Let the shared pchannels grow with the nodes, and so that ``count`` more channels fit."""
+        channels = count + sum(self.counts[name] for name in self._shared())
+        async with self._turn:
+            if await self._maker.grow(math.ceil(channels / self._limit)):
+                self._newest_ms = self._runtime.monotonic_ms()
+
+    def _shared(self) -> list[str]:
+        return [name for name, record in self._pchannels().items() if not record.is_own]
+
     def _place(self, wanted: str) -> str:
         records = self._pchannels()
-        shared = sorted(name for name, record in records.items() if not record.is_own)
-        names = [wanted] if wanted else shared
+        names = [wanted] if wanted else self._shared()
         if wanted and wanted not in records:
             raise _refused(ErrorCode.INVALID, f"there is no pchannel {wanted!r}")
         if not names:
@@ -89,8 +102,10 @@ class Placing:
         """Pchannels for more partitions: the emptiest first, then round and round. Raises: as ``own``."""
         if topic.own_log:
             return await self.own(count)
-        shared = [name for name, record in self._pchannels().items() if not record.is_own]
-        names = sorted(shared, key=lambda name: (name == topic.pchannel, self.counts[name], name))
+        await self._make_room(count)
+        names = sorted(
+            self._shared(), key=lambda name: (name == topic.pchannel, self.counts[name], name)
+        )
         return [names[number % len(names)] for number in range(count)]
 
     async def own(self, count: int) -> Sequence[str]:
@@ -101,7 +116,7 @@ class Placing:
         async with self._turn:
             missing = count - len(self._free())
             if missing > 0:
-                await self._add(missing)
+                await self._maker.add(missing, is_own=True)
             names = self._free()[:count]
             self._taken.update(names)
         until_ms = self._runtime.monotonic_ms() + PATIENCE_MS

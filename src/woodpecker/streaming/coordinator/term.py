@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 from typing import Any
 
 from woodpecker.errors import WoodpeckerError
@@ -54,10 +53,9 @@ class CoordinatorTerm:
         self.membership = Membership(context, self._look_at)
         self.balancer = Balancer(context, self.membership)
         self.assigner = Assigner(context, self.membership, self.balancer, self.publisher)
-        self.pchannels = Pchannels(context, self.assigner.adopt)
+        self.pchannels = Pchannels(context, self.assigner.adopt, self._fit_nodes)
         owners = Owners(context, self.assigner.record)
-        add_own = partial(self.pchannels.add, is_own=True)
-        self.channels = ChannelManager(context, owners, self.assigner.records, add_own)
+        self.channels = ChannelManager(context, owners, self.assigner.records, self.pchannels)
         self.broadcasts = BroadcastManager(context, owners)
         operations = Operations(context, self.membership, self.assigner, self.balancer)
         self.handlers: Mapping[type[Request[Any]], Handler] = {
@@ -144,6 +142,9 @@ class CoordinatorTerm:
             self.balancer.policy = policy or Policy()
             self.balancer.level = level
             return
+
+    def _fit_nodes(self) -> int:
+        return len(self.membership.fit(self.balancer.level))
 
     def _report(self, report: Report) -> None:
         self.assigner.report(report)

@@ -349,7 +349,7 @@ class World:
 
     async def all_assigned(self) -> bool:
         records = (await self.pchannels()).values()
-        return len(records) >= self.settings.pchannels and all(
+        return len(records) >= self.settings.new_pchannels and all(
             record.state is Assignment.ASSIGNED and self.is_served(record) for record in records
         )
 

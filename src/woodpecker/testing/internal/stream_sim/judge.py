@@ -169,7 +169,7 @@ class Judge:
     async def _check_logs(self, client: Client) -> None:
         everything: list[Written] = []
         earliest = 0
-        for number in range(self._town.plan.settings.pchannels):
+        for number in range(self._town.plan.settings.new_pchannels):
             name = f"p{number}"
             log = await client.open_log(f"stream.{name}")
             records = StreamRecords(client.environment.catalog.store, self._machine.runtime)

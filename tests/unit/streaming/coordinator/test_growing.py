@@ -1,0 +1,103 @@
+"""By default there is about one shared pchannel for each node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+from tests.unit.streaming.coordinator.kit import World, owner_of
+
+from woodpecker.streaming.codec.records import COUNTERS
+from woodpecker.streaming.core.records import Counters
+from woodpecker.streaming.requests import CreateChannel, Drain, ListChannels
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.testing.virtual import on_virtual_time
+
+
+async def running(nodes, *, stored=0, **settings):
+    world = World(replace(DEFAULTS, **settings))
+    if stored:
+        await world.records.change(COUNTERS, lambda _: Counters(pchannels=stored))
+    await world.coordinator()
+    await join(world, *(f"n{number}" for number in range(nodes)))
+    return world
+
+
+async def join(world, *names):
+    for name in names:
+        await world.node(name)
+    await world.sleep(40)
+    await world.until(world.all_assigned)
+
+
+async def create(world, name, partitions=1, **more):
+    await world.ask(CreateChannel(name=name, request=name, partitions=partitions, **more))
+
+
+async def partitions_by_node(world, topic):
+    pchannels = await world.pchannels()
+    found = (await world.ask(ListChannels(prefix=topic, parts=True))).channels
+    return Counter(owner_of(pchannels[each.pchannel]).node for each in found)
+
+
+@on_virtual_time
+async def test_a_topic_created_on_the_first_member_spreads_over_the_next_two():
+    world = await running(1)
+    await create(world, "early", 6)
+    await join(world, "n1", "n2")
+    assert await partitions_by_node(world, "early") == {"n0": 2, "n1": 2, "n2": 2}
+    await create(world, "late", 6)
+    assert len(await world.pchannels()) == 3
+    await world.stop()
+
+
+@on_virtual_time
+async def test_nodes_that_join_later_get_a_log_each_for_new_channels():
+    world = await running(3)
+    await create(world, "own", 2, own_log=True)
+    await join(world, "n3", "n4", "n5", "n6")
+    await asyncio.gather(*(create(world, name, 7) for name in ("a", "b", "c")))
+    assert len(await world.pchannels()) == 7 + 2
+    await world.sleep(60)
+    assert sorted((await partitions_by_node(world, "b")).values()) in ([1] * 7, [1] * 5 + [2])
+    await world.stop()
+
+
+@on_virtual_time
+async def test_replacing_a_node_adds_no_log():
+    world = await running(3)
+    await join(world, "new")
+    await world.ask(Drain(node="n0"))
+    await world.sleep(10)
+    await create(world, "orders", 3)
+    assert await partitions_by_node(world, "orders") == {"n1": 1, "n2": 1, "new": 1}
+    assert len(await world.pchannels()) == 3
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_chosen_number_stays():
+    world = await running(4, pchannels=2)
+    await create(world, "orders", 8)
+    assert len(await world.pchannels()) == 2
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_store_with_sixteen_logs_keeps_using_them():
+    world = await running(3, stored=16)
+    for number in range(16):
+        await create(world, f"c{number}")
+    found = (await world.ask(ListChannels(parts=True))).channels
+    assert len({each.pchannel for each in found}) == len(await world.pchannels()) == 16
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_log_is_added_when_all_have_as_many_channels_as_they_may():
+    world = await running(1, first_pchannels=1, vchannels_per_pchannel=4)
+    for number in range(9):
+        await create(world, f"c{number}")
+    assert len(await world.pchannels()) == 3
+    await world.stop()
