@@ -31,8 +31,7 @@ async def kill(cluster, number):
 
 
 async def move(cluster, number):
-    for pchannel in range(number % 4, 16, 4):
-        await cluster.shell("assignment", "move", f"p{pchannel}")
+    await cluster.shell("assignment", "move", f"p{number % 3}")
 
 
 async def drain(cluster, number):
