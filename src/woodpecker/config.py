@@ -23,6 +23,7 @@ from woodpecker.core.text import decode_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded, home_of
 from woodpecker.storage.url import nearest
+from woodpecker.streaming.core.bill import LONGEST_SPACING_MS
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 
 PREFIX, FILE_VARIABLE = "WOODPECKER_", "WOODPECKER_CONFIG"
@@ -226,6 +227,15 @@ _STREAMING = (
     _number(
         "streaming.tail_bytes", "newest messages that a node keeps in memory for readers",
         STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
+    ),
+    _number(
+        "streaming.linger_ms", "a busy log collects messages for this long before it writes: fewer requests, more latency",
+        0, 0, LONGEST_SPACING_MS,
+    ),
+    _number(
+        "streaming.max_cost_per_month",
+        "dollars for the whole service's requests to its bucket, at S3's prices; busy logs write less often to stay within it",
+        None, 1, 1_000_000,
     ),
     _number(
         "streaming.direct_port",

@@ -30,6 +30,13 @@ class RequestPrices:
     lists: float = 5.0
 
 
+def price_of(op: str) -> float:
+    """Return the dollars that one request costs, by the ``op`` label of the store's metrics."""
+    prices = RequestPrices()
+    others = {"get": prices.gets, "head": prices.gets, "list": prices.lists, "delete": 0.0}
+    return others.get(op, prices.puts) / 1e6
+
+
 def is_billed(url: str) -> bool:
     """Whether each request to the store at ``url`` costs money."""
     return url.startswith(BILLED)

@@ -11,6 +11,7 @@ from prometheus_client import Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import INF, floatToGoString
 
+from woodpecker.core.costs import price_of
 from woodpecker.observability.base import Field
 from woodpecker.observability.logging import LoggingObserver
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
@@ -70,6 +71,14 @@ class Tally(LoggingObserver, Collector):
         """Log it, and count it."""
         super().event(name, **fields)
         self._events[name] += 1
+
+    def spent(self) -> float:
+        """Return what all requests to the object store have cost, in dollars at S3's prices."""
+        return sum(
+            count * price_of(dict(labels)["op"])
+            for (name, *labels), count in self._numbers.copy().items()
+            if name is Counter.STORE_REQUESTS
+        )
 
     def collect(self) -> list[Metric]:
         """All families as they are now."""

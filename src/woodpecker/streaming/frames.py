@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from woodpecker.streaming.core.bill import Bill
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import (
@@ -318,6 +319,7 @@ class NodeStatus:
     clock_us: int
     memory_bytes: int = 0
     quotas: Sequence[Use] = ()
+    bill: Bill | None = None  # None where requests are free
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -330,6 +332,7 @@ class WatchStatus:
     epoch: int
     others: Sequence[Use] = ()
     agreed_us: int = 0
+    bill: Bill | None = None  # of all other nodes together
 
 
 # -------------------------------------------------------- AssignmentService.Discover, a stream

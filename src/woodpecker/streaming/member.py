@@ -18,6 +18,7 @@ from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import AssignmentServer, Dialer
 from woodpecker.streaming.reachability import ReachabilityProbe
@@ -61,6 +62,7 @@ class Member:
         client: an open client, which the caller closes after ``stop``.
         address: the address at which others reach this member.
         keyring: the secrets that the processes of the cluster share.
+        spent: returns what this process has spent on requests. None means that they are free.
 
     Attributes:
         authorizer: checks permissions in this process. It has its rules once ``start`` returns.
@@ -77,6 +79,7 @@ class Member:
         observer: Observer = SILENT,
         keyring: Keyring | None = None,
         refuses: Refuses = never,
+        spent: Spent | None = None,
     ) -> None:
         env = client.environment
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
@@ -115,6 +118,7 @@ class Member:
                 settings=settings,
                 observer=observer,
                 authorizer=self.authorizer,
+                spent=spent,
             )
 
     @property

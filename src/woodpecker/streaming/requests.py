@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from woodpecker.streaming.core.bill import Bill
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -358,6 +359,7 @@ class ClusterState:
     features: int
     nodes: Sequence[NodeInfo]
     pchannels: Sequence[PchannelInfo]
+    bill: Bill | None = None  # None where requests are free
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -61,6 +61,8 @@ class StreamSettings:
     broadcast_targets: int = 1000
     broadcast_payload_bytes: int = 64 << 10
     append_timeout_ms: int = 20_000  # of the writers of pchannels
+    linger_ms: int = 0  # the time between the partial blocks of a busy log
+    max_cost_per_month: int | None = None  # dollars for the requests of all nodes together
 
     @property
     def new_pchannels(self) -> int:

@@ -21,7 +21,7 @@ GIVEN = {
     "metadata": "etcd://127.0.0.1:1/x",
     "buffer": "file:///tmp/buffer",
     "zone": "eu",
-    "secret_file": __file__,
+    "secret_file": str(Path(__file__).parents[3] / ".gitignore"),  # any short file
     "tls_ca": __file__,
     "streaming.listen": "127.0.0.1:7301",
     "streaming.http": "127.0.0.1:7302",
@@ -32,6 +32,7 @@ GIVEN = {
     "streaming.direct_port": "7301",
     "streaming.mode": "object",
     "streaming.pchannels": "7",
+    "streaming.linger_ms": "50",
     "streaming.session_ttl_ms": "9000",
     "streaming.beat_ms": "500",
     "streaming.tail_bytes": "2000000",
@@ -44,6 +45,7 @@ ELSEWHERE = {
     "tls_key": "with tls_cert",
     "key_file": "of clients that are users",
     "streaming.kafka_client_certificates": "with tls_ca",
+    "streaming.max_cost_per_month": "of a bucket",
     "streaming.address": "of commands that ask a service",
     "streaming.advertise": "refused",
     "streaming.node": "of members of a cluster",
@@ -96,6 +98,22 @@ def test_what_contradicts_itself_is_refused(cli: Cli, monkeypatch: pytest.Monkey
     monkeypatch.setenv("WOODPECKER_STREAMING_BEAT_MS", "4000")
     monkeypatch.setenv("WOODPECKER_STREAMING_SESSION_TTL_MS", "5000")
     assert "above a third" in cli.fails(3, "up")
+
+
+def test_a_limit_on_the_cost_is_refused_where_it_cannot_apply(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, started: list[ProcessSettings]
+) -> None:
+    up = ("up", "--max-cost-per-month", "200")
+    assert "not a bucket" in cli.fails(3, *up)
+    up += ("--store", "s3://bucket/wal?endpoint=http://127.0.0.1:1")
+    assert "--buffer" in cli.fails(3, *up, "--buffer", "file:///tmp/buffer")
+    assert "linger_ms" in cli.fails(3, *up, "--linger-ms", "2001")
+    cli.ok(*up, "--linger-ms", "300")
+    cli.ok(*up, "--advertise", "127.0.0.1")
+    assert started[0].chosen == {"max_cost_per_month": 200, "linger_ms": 300}
+    assert started[1].serving.stream.max_cost_per_month == 200
+    monkeypatch.setenv("WOODPECKER_STREAMING_MODE", "quorum")
+    assert "streaming.mode" in cli.fails(3, *up)
 
 
 def test_what_was_not_chosen_suits_the_store_and_what_was() -> None:

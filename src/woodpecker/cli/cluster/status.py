@@ -174,6 +174,7 @@ def _facts(
     unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)
     needs += exposed
+    bill = None if state is None else state.bill
     members = [
         {
             "name": member["node"],
@@ -199,6 +200,8 @@ def _facts(
         "metadata": client.environment.catalog.store.url,
         "promise": survives,
         "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
+        "cost_per_month": None if bill is None else round(bill.total, 2),
+        "max_cost_per_month": None if bill is None else bill.limit or None,
         "needs": [
             {"level": need.level, "text": need.text, "command": need.command} for need in needs
         ],
@@ -228,6 +231,12 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines.append(found["promise"])
     if found["unsealed_bytes"]:
         lines.append(f"Not in the bucket yet: {bytes_text(found['unsealed_bytes'])}.")
+    if found["cost_per_month"] is not None:
+        limit = found["max_cost_per_month"]
+        lines.append(
+            f"At the present rate and S3's prices, requests cost ${found['cost_per_month']:,.0f} a month"
+            + (f" (limit: ${limit:,})." if limit else ".")
+        )
     rows = [
         (
             each["name"], each["address"], each["zone"], _does(each),

@@ -25,10 +25,11 @@ COMMON = (
     "streaming.session_ttl_ms", "streaming.beat_ms",
 )  # fmt: skip
 STORE = ("store", "metadata", "buffer")
+PACING = ("streaming.linger_ms", "streaming.max_cost_per_month")
 COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
-    "streaming.direct_port", "streaming.kafka_client_certificates",
+    "streaming.direct_port", "streaming.kafka_client_certificates", *PACING,
 )  # fmt: skip
 
 Kafka = Annotated[

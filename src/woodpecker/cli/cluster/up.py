@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.cluster.stream_serve import STORE, Kafka, kafka_flag, say_ready, settings_of
+from woodpecker.cli.cluster.stream_serve import (
+    PACING,
+    STORE,
+    Kafka,
+    kafka_flag,
+    say_ready,
+    settings_of,
+)
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
@@ -25,7 +32,7 @@ if TYPE_CHECKING:
 FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
     "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
-    "streaming.kafka_client_certificates", "streaming.pchannels",
+    "streaming.kafka_client_certificates", "streaming.pchannels", *PACING,
 )  # fmt: skip
 NODE = "standalone"
 LOST = (

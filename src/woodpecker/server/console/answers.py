@@ -67,7 +67,10 @@ class Counters(Answer):
 
 
 class Overview(Answer):
-    """The service at a glance. ``has_service`` False: these are pages on a store alone."""
+    """The service at a glance. ``has_service`` False: these are pages on a store alone.
+
+    ``cost_per_month``: dollars for the present rate of requests at S3's prices, or null if they are free.
+    """
 
     version: str
     store: str
@@ -85,6 +88,8 @@ class Overview(Answer):
     counters: Counters | None
     messages_s: int = 0
     delivered_s: int = 0
+    cost_per_month: float | None = None
+    max_cost_per_month: int | None = None
 
 
 class Member(Answer):

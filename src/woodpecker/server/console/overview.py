@@ -55,6 +55,8 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
+        cost_per_month=None if state.bill is None else round(state.bill.total, 2),
+        max_cost_per_month=None if state.bill is None else state.bill.limit or None,
     )
 
 

@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from prometheus_client.registry import Collector
 
+from woodpecker.app.store.urls import as_url
 from woodpecker.app.streaming import HOW_TO_GET_GRPC, access_of, make_dialer
+from woodpecker.core.costs import is_billed
 from woodpecker.core.ids import check_name
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
@@ -61,6 +63,8 @@ STREAM = (
     "session_ttl_ms",
     "beat_ms",
     "tail_bytes",
+    "linger_ms",
+    "max_cost_per_month",
 )
 
 
@@ -128,6 +132,8 @@ def make_settings(
             f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
             "where clients, nodes and coordinators reach this one"
         )
+    if node and values.get("max_cost_per_month") is not None:
+        _check_cost_limit(values)
     stream = None
     if chosen is None:
         stream = _checked(replace(DEFAULTS, **{name: values[name] for name in STREAM}))
@@ -155,6 +161,22 @@ def make_settings(
         direct_port=values.get("direct_port"),
         console_writes=values.get("console") == "write",
         kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
+    )
+
+
+def _check_cost_limit(values: Mapping[str, Any]) -> None:
+    """Refuse a limit on the cost where waiting for fuller blocks would save nothing."""
+    if not is_billed(as_url(values["store"]).lower()):
+        why = "this store is not a bucket"
+    elif values["buffer"] is not None:
+        why = "with --buffer they go to a local file"
+    elif values["mode"] not in (None, "object"):
+        why = f"streaming.mode is {values['mode']}"
+    else:
+        return
+    raise InvalidRequest(
+        f"--max-cost-per-month limits the requests that write messages to a bucket, but {why}: "
+        "leave it out"
     )
 
 
@@ -224,6 +246,7 @@ class StreamingRole:
             observer=process.observer,
             keyring=keyring,
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
+            spent=process.observer.spent if is_billed(store.environment.url) else None,
         )
         parts.push_async_callback(network.serve(address, member.services).close)
         await listening.start(member.services, _direct_port(settings))

@@ -16,6 +16,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.core import fleet
 from woodpecker.streaming.core.assignment import HOLDING, NodeLife, OwnerObservation
+from woodpecker.streaming.core.bill import Bill, combined
 from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.quotas import Use, together
 from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
@@ -61,6 +62,7 @@ class Membership:
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
+        self._bills: dict[str, Bill | None] = {}
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
@@ -110,6 +112,7 @@ class Membership:
             if old is None or old.record.incarnation != node.record.incarnation:
                 self._statuses.pop(name, None)
                 self._use.pop(name, None)
+                self._bills.pop(name, None)
             if node.record.is_up:
                 link = f"link to node {name} {node.record.incarnation}"
                 self._links.start(link, self._keep_link(node.record))
@@ -190,6 +193,15 @@ class Membership:
             if self.fleet.is_fit(name, now_ms, level)
         ]
 
+    def bill(self, without: str = "") -> Bill | None:
+        """Return what the requests of the responding nodes cost, or None if they are free."""
+        now_ms = self._runtime.monotonic_ms()
+        return combined(
+            self._bills.get(name)
+            for name, node in self.fleet.nodes.items()
+            if name != without and node.is_heard(now_ms)
+        )
+
     def told(self, node: str, incarnation: str, status: PchannelStatus) -> None:
         """A node's reply; what its Status stream says of the same term is newer."""
         known = self.fleet.nodes.get(node)
@@ -251,7 +263,7 @@ class Membership:
         """One Status stream, to its end; whether anything was heard."""
         was_heard = False
         stream = self._dialer.endpoint(record.address).status()
-        others: list[Use] = []
+        news = nothing = WatchStatus(epoch=self._epoch, others=[])
         try:
             async with asyncio.timeout(FIRST_WORD_S):
                 await stream.send(WatchStatus(epoch=self._epoch))
@@ -260,19 +272,26 @@ class Membership:
                 if (frame.node, frame.incarnation) != (record.node, record.incarnation):
                     return was_heard  # another process has its address
                 self._heard(frame)
-                was_heard, before, others = True, others, self._others(record.node)
-                agreed_us = self._agreed_us(record.node)
+                was_heard, before, news = True, news, self._news_for(frame)
                 async with asyncio.timeout(HEARD_MS / 1000):
-                    if others or before or agreed_us:
-                        await stream.send(
-                            WatchStatus(epoch=self._epoch, others=others, agreed_us=agreed_us)
-                        )
+                    if news != nothing or before.others or before.bill:
+                        await stream.send(news)
                     frame = await stream.receive()
         except (Refused, TimeoutError) as error:
             _log.debug("node %s does not answer: %s", record.node, error)
         finally:
             stream.cut()
         return was_heard
+
+    def _news_for(self, frame: NodeStatus) -> WatchStatus:
+        """Return what a node needs to know about the others."""
+        has_limit = frame.bill is not None and frame.bill.limit > 0
+        return WatchStatus(
+            epoch=self._epoch,
+            others=self._others(frame.node),
+            agreed_us=self._agreed_us(frame.node),
+            bill=self.bill(without=frame.node) if has_limit else None,
+        )
 
     def _agreed_us(self, node: str) -> int:
         """The time that most members agree on, if the node's ticks lag behind its clock [C47]; else 0."""
@@ -294,6 +313,7 @@ class Membership:
             self.fleet, frame.node, frame.incarnation, now_ms, clock_off_us=off_us
         )
         self._use[frame.node] = frame.quotas
+        self._bills[frame.node] = frame.bill
         changed = {status.pchannel: status for status in frame.pchannels}
         if frame.is_full:
             self._statuses[frame.node] = changed

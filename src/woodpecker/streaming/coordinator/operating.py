@@ -56,6 +56,7 @@ class Operations:
             coordinator=self._address,
             epoch=self._epoch,
             features=self._balancer.level,
+            bill=self._membership.bill(),
             nodes=[self._node_info(name, node) for name, node in nodes],
             pchannels=[
                 self._pchannel_info(record)

@@ -22,6 +22,7 @@ from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.owner import PchannelOwner
@@ -81,6 +82,7 @@ class StreamingNode:
         host, claim: identify a cluster member, as for ``NodeSession.register``.
         dialer: connects to coordinators. With None, no requests are relayed.
         authorizer: checks the permissions of principals. With None, only cluster members are known.
+        spent: returns what this process has spent on requests. None means that they are free.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class StreamingNode:
         settings: StreamSettings = DEFAULTS,
         observer: Observer = SILENT,
         authorizer: Authorizer | None = None,
+        spent: Spent | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node = node
@@ -136,7 +139,8 @@ class StreamingNode:
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = count()
-        self._statuses = Statuses(self._context, self._owners)
+        self._billing = Billing(runtime, settings, self._owners, spent)
+        self._statuses = Statuses(self._context, self._owners, self._billing)
         self._is_stopping = False
 
     # --- process lifecycle ---
@@ -168,12 +172,14 @@ class StreamingNode:
         return lambda: self._watchers.pop(number, None) and None
 
     def _owner_changed(self) -> None:
+        self._billing.apply()
         self._statuses.wake()
         for watcher in list(self._watchers.values()):
             watcher()
 
     async def register(self) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``NodeSession.register``."""
+        self._billing.start()
         return await self._session.register(
             address=self.address,
             zone=self.zone,
@@ -201,6 +207,7 @@ class StreamingNode:
         await self._close_owners()
 
     async def _close_owners(self) -> None:
+        await self._billing.stop()
         for owner in list(self._owners.values()):
             await owner.close()
         self._owners.clear()

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.billing import Billing
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.owner import PchannelOwner
@@ -23,7 +24,10 @@ class Statuses:
         is_known: whether a coordinator has asked for the status since the node started.
     """
 
-    def __init__(self, context: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
+    def __init__(
+        self, context: NodeContext, owners: Mapping[str, PchannelOwner], billing: Billing
+    ) -> None:
+        self._billing = billing
         self._context = context
         self._owners = owners
         self._changed: dict[int, asyncio.Event] = {}
@@ -84,6 +88,7 @@ class Statuses:
             clock_us=context.clock.tell(),
             memory_bytes=context.budget.size_bytes,
             quotas=context.quotas.use,
+            bill=self._billing.own,
         )
 
     async def _hear(
@@ -91,11 +96,12 @@ class Statuses:
         stream: Stream[frames.NodeStatus, frames.WatchStatus],
         outbox: Outbox[frames.NodeStatus],
     ) -> None:
-        """Receive quota usage and the agreed time until the watcher disconnects."""
+        """Receive quota usage, the agreed time and the others' bill until the watcher disconnects."""
         try:
             while (frame := await stream.receive()) is not None:
                 self._context.quotas.hear(frame.others)
                 self._context.clock.hear(frame.agreed_us)
+                self._billing.others = frame.bill
         except Refused:
             pass
         outbox.end()

@@ -242,18 +242,20 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     PCHANNELS_FIELD_NUMBER: _ClassVar[int]
+    BILL_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
     nodes: _containers.RepeatedCompositeFieldContainer[NodeInfo]
     pchannels: _containers.RepeatedCompositeFieldContainer[PchannelInfo]
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ...) -> None: ...
+    bill: _manager_pb2.Bill
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ...) -> None: ...
 
 class MoveRequest(_message.Message):
     __slots__ = ("pchannel", "node")

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from woodpecker.streaming.v1 import values_pb2 as woodpecker_dot_streaming_dot_v1_dot_values__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%woodpecker/streaming/v1/manager.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"c\n\x08StatusUp\x12<\n\x0cwatch_status\x18\x01 \x01(\x0b\x32$.woodpecker.streaming.v1.WatchStatusH\x00\x12\x10\n\x08required\x18\x64 \x01(\x08\x42\x07\n\x05\x66rame\"c\n\nStatusDown\x12:\n\x0bnode_status\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.NodeStatusH\x00\x12\x10\n\x08required\x18\x64 \x01(\x08\x42\x07\n\x05\x66rame\"]\n\x0bWatchStatus\x12\r\n\x05\x65poch\x18\x01 \x01(\x03\x12,\n\x06others\x18\x02 \x03(\x0b\x32\x1c.woodpecker.streaming.v1.Use\x12\x11\n\tagreed_us\x18\x03 \x01(\x03\"n\n\x03Use\x12\r\n\x05names\x18\x01 \x01(\t\x12\x0f\n\x07writers\x18\x02 \x01(\x03\x12\x0f\n\x07waiting\x18\x03 \x01(\x03\x12\x0f\n\x07\x62ytes_s\x18\x04 \x01(\x03\x12\x11\n\tconsumers\x18\x05 \x01(\x03\x12\x12\n\nkept_bytes\x18\x06 \x01(\x03\"\xd2\x01\n\nNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x0f\n\x07is_full\x18\x03 \x01(\x08\x12:\n\tpchannels\x18\x04 \x03(\x0b\x32\'.woodpecker.streaming.v1.PchannelStatus\x12\x10\n\x08\x63lock_us\x18\x05 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x03\x12,\n\x06quotas\x18\x07 \x03(\x0b\x32\x1c.woodpecker.streaming.v1.Use\"\x9d\x02\n\x0ePchannelStatus\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\r\n\x05state\x18\x03 \x01(\t\x12\x12\n\ndone_bytes\x18\x04 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x05 \x01(\x03\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0f\n\x07\x62ytes_s\x18\x07 \x01(\x01\x12\x0e\n\x06lag_ms\x18\x08 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\t \x01(\x03\x12\x11\n\tvchannels\x18\n \x01(\x03\x12\x17\n\x0fvchannels_limit\x18\x0b \x01(\x03\x12\x12\n\nmessages_s\x18\x0c \x01(\x03\x12\x13\n\x0b\x64\x65livered_s\x18\r \x01(\x03\x12\x17\n\x0fticks_ahead_min\x18\x0e \x01(\x03\"v\n\rAssignRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0b\n\x03log\x18\x02 \x01(\t\x12\x0e\n\x06log_id\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x03\x12\x13\n\x0bincarnation\x18\x05 \x01(\t\x12\r\n\x05\x65poch\x18\x06 \x01(\x03J\x04\x08\x07\x10\x08\"T\n\x0eReleaseRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x03\"\x1f\n\x0bRollRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\"\xa7\x02\n\x14\x41ppendControlRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04vcid\x18\x04 \x01(\x03\x12\x0c\n\x04name\x18\x05 \x01(\t\x12\x13\n\x0btrim_before\x18\x06 \x01(\x03\x12\x1c\n\x0fretention_age_s\x18\x07 \x01(\x03H\x00\x88\x01\x01\x12\x1c\n\x0fretention_bytes\x18\x08 \x01(\x03H\x01\x88\x01\x01\x12\x14\n\x0c\x62roadcast_id\x18\t \x01(\x03\x12\x17\n\x0f\x62roadcast_floor\x18\n \x01(\x03\x12\x0f\n\x07payload\x18\x0b \x01(\x0c\x12\x0c\n\x04type\x18\x0c \x01(\tB\x12\n\x10_retention_age_sB\x12\n\x10_retention_bytes\"E\n\x0e\x43ontrolWritten\x12\x33\n\x08position\x18\x01 \x01(\x0b\x32!.woodpecker.streaming.v1.Position2\xd4\x03\n\x0eManagerService\x12T\n\x06Status\x12!.woodpecker.streaming.v1.StatusUp\x1a#.woodpecker.streaming.v1.StatusDown(\x01\x30\x01\x12Y\n\x06\x41ssign\x12&.woodpecker.streaming.v1.AssignRequest\x1a\'.woodpecker.streaming.v1.PchannelStatus\x12[\n\x07Release\x12\'.woodpecker.streaming.v1.ReleaseRequest\x1a\'.woodpecker.streaming.v1.PchannelStatus\x12g\n\rAppendControl\x12-.woodpecker.streaming.v1.AppendControlRequest\x1a\'.woodpecker.streaming.v1.ControlWritten\x12K\n\x04Roll\x12$.woodpecker.streaming.v1.RollRequest\x1a\x1d.woodpecker.streaming.v1.Doneb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%woodpecker/streaming/v1/manager.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"c\n\x08StatusUp\x12<\n\x0cwatch_status\x18\x01 \x01(\x0b\x32$.woodpecker.streaming.v1.WatchStatusH\x00\x12\x10\n\x08required\x18\x64 \x01(\x08\x42\x07\n\x05\x66rame\"c\n\nStatusDown\x12:\n\x0bnode_status\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.NodeStatusH\x00\x12\x10\n\x08required\x18\x64 \x01(\x08\x42\x07\n\x05\x66rame\"\x8a\x01\n\x0bWatchStatus\x12\r\n\x05\x65poch\x18\x01 \x01(\x03\x12,\n\x06others\x18\x02 \x03(\x0b\x32\x1c.woodpecker.streaming.v1.Use\x12\x11\n\tagreed_us\x18\x03 \x01(\x03\x12+\n\x04\x62ill\x18\x04 \x01(\x0b\x32\x1d.woodpecker.streaming.v1.Bill\"4\n\x04\x42ill\x12\x0e\n\x06\x62locks\x18\x01 \x03(\x01\x12\r\n\x05other\x18\x02 \x01(\x01\x12\r\n\x05limit\x18\x03 \x01(\x03\"n\n\x03Use\x12\r\n\x05names\x18\x01 \x01(\t\x12\x0f\n\x07writers\x18\x02 \x01(\x03\x12\x0f\n\x07waiting\x18\x03 \x01(\x03\x12\x0f\n\x07\x62ytes_s\x18\x04 \x01(\x03\x12\x11\n\tconsumers\x18\x05 \x01(\x03\x12\x12\n\nkept_bytes\x18\x06 \x01(\x03\"\xff\x01\n\nNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x0f\n\x07is_full\x18\x03 \x01(\x08\x12:\n\tpchannels\x18\x04 \x03(\x0b\x32\'.woodpecker.streaming.v1.PchannelStatus\x12\x10\n\x08\x63lock_us\x18\x05 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x06 \x01(\x03\x12,\n\x06quotas\x18\x07 \x03(\x0b\x32\x1c.woodpecker.streaming.v1.Use\x12+\n\x04\x62ill\x18\x08 \x01(\x0b\x32\x1d.woodpecker.streaming.v1.Bill\"\x9d\x02\n\x0ePchannelStatus\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\r\n\x05state\x18\x03 \x01(\t\x12\x12\n\ndone_bytes\x18\x04 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x05 \x01(\x03\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0f\n\x07\x62ytes_s\x18\x07 \x01(\x01\x12\x0e\n\x06lag_ms\x18\x08 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\t \x01(\x03\x12\x11\n\tvchannels\x18\n \x01(\x03\x12\x17\n\x0fvchannels_limit\x18\x0b \x01(\x03\x12\x12\n\nmessages_s\x18\x0c \x01(\x03\x12\x13\n\x0b\x64\x65livered_s\x18\r \x01(\x03\x12\x17\n\x0fticks_ahead_min\x18\x0e \x01(\x03\"v\n\rAssignRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0b\n\x03log\x18\x02 \x01(\t\x12\x0e\n\x06log_id\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x03\x12\x13\n\x0bincarnation\x18\x05 \x01(\t\x12\r\n\x05\x65poch\x18\x06 \x01(\x03J\x04\x08\x07\x10\x08\"T\n\x0eReleaseRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x03\"\x1f\n\x0bRollRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\"\xa7\x02\n\x14\x41ppendControlRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x03\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04vcid\x18\x04 \x01(\x03\x12\x0c\n\x04name\x18\x05 \x01(\t\x12\x13\n\x0btrim_before\x18\x06 \x01(\x03\x12\x1c\n\x0fretention_age_s\x18\x07 \x01(\x03H\x00\x88\x01\x01\x12\x1c\n\x0fretention_bytes\x18\x08 \x01(\x03H\x01\x88\x01\x01\x12\x14\n\x0c\x62roadcast_id\x18\t \x01(\x03\x12\x17\n\x0f\x62roadcast_floor\x18\n \x01(\x03\x12\x0f\n\x07payload\x18\x0b \x01(\x0c\x12\x0c\n\x04type\x18\x0c \x01(\tB\x12\n\x10_retention_age_sB\x12\n\x10_retention_bytes\"E\n\x0e\x43ontrolWritten\x12\x33\n\x08position\x18\x01 \x01(\x0b\x32!.woodpecker.streaming.v1.Position2\xd4\x03\n\x0eManagerService\x12T\n\x06Status\x12!.woodpecker.streaming.v1.StatusUp\x1a#.woodpecker.streaming.v1.StatusDown(\x01\x30\x01\x12Y\n\x06\x41ssign\x12&.woodpecker.streaming.v1.AssignRequest\x1a\'.woodpecker.streaming.v1.PchannelStatus\x12[\n\x07Release\x12\'.woodpecker.streaming.v1.ReleaseRequest\x1a\'.woodpecker.streaming.v1.PchannelStatus\x12g\n\rAppendControl\x12-.woodpecker.streaming.v1.AppendControlRequest\x1a\'.woodpecker.streaming.v1.ControlWritten\x12K\n\x04Roll\x12$.woodpecker.streaming.v1.RollRequest\x1a\x1d.woodpecker.streaming.v1.Doneb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,24 +36,26 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATUSUP']._serialized_end=203
   _globals['_STATUSDOWN']._serialized_start=205
   _globals['_STATUSDOWN']._serialized_end=304
-  _globals['_WATCHSTATUS']._serialized_start=306
-  _globals['_WATCHSTATUS']._serialized_end=399
-  _globals['_USE']._serialized_start=401
-  _globals['_USE']._serialized_end=511
-  _globals['_NODESTATUS']._serialized_start=514
-  _globals['_NODESTATUS']._serialized_end=724
-  _globals['_PCHANNELSTATUS']._serialized_start=727
-  _globals['_PCHANNELSTATUS']._serialized_end=1012
-  _globals['_ASSIGNREQUEST']._serialized_start=1014
-  _globals['_ASSIGNREQUEST']._serialized_end=1132
-  _globals['_RELEASEREQUEST']._serialized_start=1134
-  _globals['_RELEASEREQUEST']._serialized_end=1218
-  _globals['_ROLLREQUEST']._serialized_start=1220
-  _globals['_ROLLREQUEST']._serialized_end=1251
-  _globals['_APPENDCONTROLREQUEST']._serialized_start=1254
-  _globals['_APPENDCONTROLREQUEST']._serialized_end=1549
-  _globals['_CONTROLWRITTEN']._serialized_start=1551
-  _globals['_CONTROLWRITTEN']._serialized_end=1620
-  _globals['_MANAGERSERVICE']._serialized_start=1623
-  _globals['_MANAGERSERVICE']._serialized_end=2091
+  _globals['_WATCHSTATUS']._serialized_start=307
+  _globals['_WATCHSTATUS']._serialized_end=445
+  _globals['_BILL']._serialized_start=447
+  _globals['_BILL']._serialized_end=499
+  _globals['_USE']._serialized_start=501
+  _globals['_USE']._serialized_end=611
+  _globals['_NODESTATUS']._serialized_start=614
+  _globals['_NODESTATUS']._serialized_end=869
+  _globals['_PCHANNELSTATUS']._serialized_start=872
+  _globals['_PCHANNELSTATUS']._serialized_end=1157
+  _globals['_ASSIGNREQUEST']._serialized_start=1159
+  _globals['_ASSIGNREQUEST']._serialized_end=1277
+  _globals['_RELEASEREQUEST']._serialized_start=1279
+  _globals['_RELEASEREQUEST']._serialized_end=1363
+  _globals['_ROLLREQUEST']._serialized_start=1365
+  _globals['_ROLLREQUEST']._serialized_end=1396
+  _globals['_APPENDCONTROLREQUEST']._serialized_start=1399
+  _globals['_APPENDCONTROLREQUEST']._serialized_end=1694
+  _globals['_CONTROLWRITTEN']._serialized_start=1696
+  _globals['_CONTROLWRITTEN']._serialized_end=1765
+  _globals['_MANAGERSERVICE']._serialized_start=1768
+  _globals['_MANAGERSERVICE']._serialized_end=2236
 # @@protoc_insertion_point(module_scope)

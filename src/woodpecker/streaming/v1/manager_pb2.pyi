@@ -23,14 +23,26 @@ class StatusDown(_message.Message):
     def __init__(self, node_status: _Optional[_Union[NodeStatus, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WatchStatus(_message.Message):
-    __slots__ = ("epoch", "others", "agreed_us")
+    __slots__ = ("epoch", "others", "agreed_us", "bill")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
     AGREED_US_FIELD_NUMBER: _ClassVar[int]
+    BILL_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     others: _containers.RepeatedCompositeFieldContainer[Use]
     agreed_us: int
-    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ...) -> None: ...
+    bill: Bill
+    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ...) -> None: ...
+
+class Bill(_message.Message):
+    __slots__ = ("blocks", "other", "limit")
+    BLOCKS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    blocks: _containers.RepeatedScalarFieldContainer[float]
+    other: float
+    limit: int
+    def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class Use(_message.Message):
     __slots__ = ("names", "writers", "waiting", "bytes_s", "consumers", "kept_bytes")
@@ -49,7 +61,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -57,6 +69,7 @@ class NodeStatus(_message.Message):
     CLOCK_US_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    BILL_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -64,7 +77,8 @@ class NodeStatus(_message.Message):
     clock_us: int
     memory_bytes: int
     quotas: _containers.RepeatedCompositeFieldContainer[Use]
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ...) -> None: ...
+    bill: Bill
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
     __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min")

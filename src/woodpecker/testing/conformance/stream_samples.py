@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.streaming import frames, requests
+from woodpecker.streaming.core.bill import Bill
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import (
@@ -143,9 +144,10 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.Closed(),
 )
 USE = Use(names="a.*", writers=2, waiting=1, bytes_s=300, consumers=4, kept_bytes=5)
+BILL = Bill(blocks=[12.5, 3.0], other=4.25, limit=200)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
-    frames.WatchStatus(epoch=2, others=[USE], agreed_us=19),
+    frames.WatchStatus(epoch=2, others=[USE], agreed_us=19, bill=BILL),
 )
 STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
     frames.NodeStatus(
@@ -156,6 +158,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         clock_us=17,
         memory_bytes=3,
         quotas=[USE],
+        bill=BILL,
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
 )
@@ -223,6 +226,7 @@ _CLUSTER = requests.ClusterState(
     epoch=2,
     features=1,
     nodes=[_NODE],
+    bill=BILL,
     pchannels=[
         _PCHANNEL,
         requests.PchannelInfo(pchannel="p1", log="stream.p1", term=0, state="unassigned", node=""),

@@ -141,6 +141,11 @@ const Survives = ({ answer }) => html`<section aria-labelledby="survives">
   </dl>
 </section>`;
 
+function cost({ cost_per_month: dollars, max_cost_per_month: limit }) {
+  const text = `$${count(Math.round(dollars))} a month at the present rate and S3's prices`;
+  return limit ? `${text} (limit: $${count(limit)})` : text;
+}
+
 const About = ({ found }) => html`<section aria-labelledby="about">
   <h2 id="about">${found.has_service ? "Service" : "Store"}</h2>
   <${Facts}
@@ -149,6 +154,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["members", found.has_service && html`<a href="#/members">${found.members}</a>`],
       ["channels", found.has_service && html`<a href="#/channels">${count(found.channels)}</a>`],
       ["memory for channels", found.has_service && bytes(found.memory_bytes)],
+      ["requests cost", found.cost_per_month !== null && cost(found)],
       ["coordinator", found.coordinator],
       ["mode", found.survives?.modes.join(", ")],
       ["version", found.version],

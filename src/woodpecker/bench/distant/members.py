@@ -1,0 +1,63 @@
+"""Three members on the model of the distant bucket, under a steady load of keyed messages."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+
+from woodpecker.bench.distant.distance import Traffic
+from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.core.costs import MONTH_S, price_of
+from woodpecker.server.tally import Tally
+from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.settings import StreamSettings
+from woodpecker.streaming.transport.memory import MemoryNetwork
+
+NAMES = ("member-1", "member-2", "member-3")
+PAYLOAD = bytes(100)
+
+
+def cost_per_month(traffic: Traffic, seconds: float) -> float:
+    """Return what a month would cost at S3's prices, if ``traffic`` took ``seconds``."""
+    dollars = sum(count * price_of(kind) for kind, count in traffic.requests.items())
+    return dollars * MONTH_S / seconds
+
+
+@asynccontextmanager
+async def three_members(
+    bucket: ModelBucket, settings: StreamSettings
+) -> AsyncIterator[StreamingClient]:
+    """Start the members, and yield a client of theirs."""
+    network = MemoryNetwork(bucket.runtime)
+    async with AsyncExitStack() as stack:
+        for name in NAMES:
+            tally = Tally("streaming", 0.0)
+            store = await stack.enter_async_context(bucket.connect(observer=tally))
+            roles, dialer = Roles(coordinator=True, node=name), network.dialer(name)
+            member = Member(
+                store, dialer, roles, address=name, settings=settings, spent=tally.spent
+            )
+            stack.push_async_callback(network.serve(name, member.services).close)
+            stack.push_async_callback(member.stop)
+            await member.start()
+        client = StreamingClient(network.dialer("client"), NAMES, runtime=bucket.runtime)
+        yield await stack.enter_async_context(client)
+
+
+async def send_steadily(channel: Channel, seconds: float, *, rate: float) -> list[float]:
+    """Send ``rate`` keyed messages a second, and return the seconds until each was acknowledged."""
+    loop, latencies = asyncio.get_running_loop(), list[float]()
+
+    def note(sent_at: float, _: object) -> None:
+        latencies.append(loop.time() - sent_at)
+
+    async with channel.producer() as producer:
+        for number in range(round(seconds * rate)):
+            sent = producer.submit(PAYLOAD, key=b"%d" % number)
+            sent.add_done_callback(partial(note, loop.time()))
+            await asyncio.sleep(1 / rate)
+    return latencies

@@ -1,0 +1,75 @@
+"""What a service's requests to its bucket cost, and how its logs share a limit on that cost.
+
+Each node measures its own requests, and the coordinator tells it about those of the others. The
+node then spaces the blocks of its logs. All sums are dollars a month at the present rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from woodpecker.core.costs import block_every_ms
+
+# No message waits longer for a fuller block, whatever that costs. Requests such as the creation of
+# a channel wait for two blocks in a row, and must finish well within their timeouts.
+LONGEST_SPACING_MS = 2_000
+# Heartbeats, reads and sealing cannot be slowed down. They must not starve the blocks.
+LEAST_PART_FOR_BLOCKS = 0.5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Bill:
+    """The cost of the requests of one node, or of several together.
+
+    Attributes:
+        blocks: the cost of writing blocks, for each log that wrote any.
+        other: the cost of all other requests.
+        limit: the ``max_cost_per_month`` that was set, or 0.
+    """
+
+    blocks: Sequence[float] = ()
+    other: float = 0.0
+    limit: int = 0
+
+    @property
+    def total(self) -> float:
+        """The cost of all requests."""
+        return sum(self.blocks) + self.other
+
+
+def combined(bills: Iterable[Bill | None]) -> Bill | None:
+    """Add up the bills of several nodes. Return None if none of them has one."""
+    found = [bill for bill in bills if bill is not None]
+    if not found:
+        return None
+    return Bill(
+        blocks=[cost for bill in found for cost in bill.blocks],
+        other=sum(bill.other for bill in found),
+        limit=max(bill.limit for bill in found),
+    )
+
+
+def share(limit: float, other: float, rivals: Sequence[float]) -> float:
+    """Return what one log may spend on blocks, where ``rivals`` is what each other log spends.
+
+    Logs that need less than an equal share keep what they need, and the others split the rest.
+    """
+    left = max(limit - other, limit * LEAST_PART_FOR_BLOCKS)
+    sharing = len(rivals) + 1
+    for cost in sorted(rivals):
+        if cost >= left / sharing:
+            break
+        left -= cost
+        sharing -= 1
+    return left / sharing
+
+
+def spacing_ms(linger_ms: int, dollars: float | None) -> float:
+    """Return the time between the blocks of a log that may spend ``dollars``, or any sum if None.
+
+    As with the options of a log, ``linger_ms`` is the longest wait once there is a limit.
+    """
+    if dollars is None:
+        return linger_ms
+    return min(block_every_ms(dollars), linger_ms or LONGEST_SPACING_MS)

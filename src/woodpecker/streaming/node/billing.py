@@ -1,0 +1,129 @@
+"""Measures what a node's requests cost, and spaces its logs' blocks by ``core/bill.py``."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary
+
+from woodpecker.client.pacer import Pacer, pacer_of
+from woodpecker.core.costs import MONTH_S, RequestPrices
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.core.bill import Bill, share, spacing_ms
+from woodpecker.streaming.node.owner import PchannelOwner
+from woodpecker.streaming.settings import StreamSettings
+
+SAMPLE_MS = 1_000.0
+SAMPLES = 10  # The window is as long as the time between two heartbeats in a bucket.
+BLOCK_DOLLARS = RequestPrices().puts / 1e6
+
+Spent = Callable[[], float]
+"""Returns the dollars that all requests of this process have cost since it started."""
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Sample:
+    """The totals since the node started."""
+
+    at_ms: float
+    dollars: float
+    blocks: Counter[str]
+
+
+class Billing:
+    """Applies ``linger_ms`` and ``max_cost_per_month`` to the logs that one node leads.
+
+    Use it on one event loop.
+
+    Args:
+        spent: None if requests to the store are free.
+
+    Attributes:
+        own: this node's bill, or None if requests are free.
+        others: the bill of all other nodes, as the coordinator last reported it.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        settings: StreamSettings,
+        owners: Mapping[str, PchannelOwner],
+        spent: Spent | None,
+    ) -> None:
+        self._runtime = runtime
+        self._linger_ms = settings.linger_ms
+        self._limit = settings.max_cost_per_month or 0
+        self._owners = owners
+        self._spent = spent
+        self._samples: deque[_Sample] = deque(maxlen=SAMPLES + 1)
+        self._blocks: Counter[str] = Counter()
+        self._counted: WeakKeyDictionary[Pacer, int] = WeakKeyDictionary()
+        self._costs: dict[str, float] = {}  # of blocks, by pchannel
+        self._has_warned = False
+        self._task: asyncio.Task[None] | None = None
+        self.own = None if spent is None else Bill(limit=self._limit)
+        self.others: Bill | None = None
+
+    def start(self) -> None:
+        """Start measuring, if requests cost money. Calling it again does nothing."""
+        if self._spent is not None and self._task is None:
+            self._task = self._runtime.spawn(self._run(self._spent), "measure the bill")
+
+    async def stop(self) -> None:
+        """Stop measuring."""
+        await cancel_and_wait(self._task)
+
+    def apply(self) -> None:
+        """Set the spacing of every log. One that is opening or closing gets none."""
+        if not (self._linger_ms or self._limit):
+            return
+        for name, owner in self._owners.items():
+            if owner.leader is not None:
+                pacer = pacer_of(owner.leader.writer)
+                pacer.space(0 if owner.serving is None else self._spacing_ms(name, pacer))
+
+    def _spacing_ms(self, name: str, pacer: Pacer) -> float:
+        if not self._limit or self.own is None:
+            return spacing_ms(self._linger_ms, None)
+        if not pacer.writes_objects:
+            if not self._has_warned:
+                _log.warning(
+                    "max_cost_per_month does not slow %s, as it is not in mode object", name
+                )
+            self._has_warned = True
+            return spacing_ms(self._linger_ms, None)
+        others = self.others or Bill()
+        rivals = [*others.blocks, *(cost for log, cost in self._costs.items() if log != name)]
+        dollars = share(self._limit, self.own.other + others.other, rivals)
+        return spacing_ms(self._linger_ms, dollars)
+
+    async def _run(self, spent: Spent) -> None:
+        self._sample(spent())
+        while True:
+            await self._runtime.sleep_ms(SAMPLE_MS)
+            self._sample(spent())
+            self._measure(self._samples[0], self._samples[-1])
+            self.apply()
+
+    def _sample(self, dollars: float) -> None:
+        for name, owner in self._owners.items():
+            if owner.leader is not None:
+                pacer = pacer_of(owner.leader.writer)
+                if pacer.writes_objects:
+                    self._blocks[name] += pacer.blocks - self._counted.get(pacer, 0)
+                self._counted[pacer] = pacer.blocks
+        now_ms = self._runtime.monotonic_ms()
+        self._samples.append(_Sample(at_ms=now_ms, dollars=dollars, blocks=self._blocks.copy()))
+
+    def _measure(self, first: _Sample, last: _Sample) -> None:
+        per_month = MONTH_S * 1000 / (last.at_ms - first.at_ms)
+        blocks = last.blocks - first.blocks
+        self._costs = {name: count * BLOCK_DOLLARS * per_month for name, count in blocks.items()}
+        other = (last.dollars - first.dollars) * per_month - sum(self._costs.values())
+        self.own = Bill(blocks=list(self._costs.values()), other=max(0.0, other), limit=self._limit)
