@@ -18,6 +18,7 @@ from woodpecker.errors import (
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.large import send_large
 from woodpecker.streaming.client.messages import (
+    MESSAGE_OVERHEAD_BYTES,
     Item,
     Message,
     Payload,
@@ -268,9 +269,11 @@ class Producer:
                 "send it in parts, in a transaction if they belong together"
             )
         size_bytes = checked_size(messages, settings)
-        if size_bytes > settings.batch_max_bytes:
+        # The overhead of each message counts in the queue, but not against the limit.
+        own_bytes = size_bytes - MESSAGE_OVERHEAD_BYTES * len(messages)
+        if own_bytes > settings.batch_max_bytes:
             raise InvalidRequest(
-                f"a batch of {size_bytes} bytes is larger than {settings.batch_max_bytes}: "
+                f"a batch of {own_bytes} bytes is larger than {settings.batch_max_bytes}: "
                 "send it in parts, in a transaction if they belong together"
             )
         return size_bytes

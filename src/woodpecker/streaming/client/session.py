@@ -8,7 +8,7 @@ from copy import copy
 from enum import Enum, auto
 from typing import Any
 
-from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, WoodpeckerError
+from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, Overloaded, WoodpeckerError
 from woodpecker.streaming.client.byte_semaphore import ByteSemaphore
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import as_error, unknown, unwritten
@@ -137,6 +137,7 @@ class Session:
         )
         self._next_txn = 0
         self._slots = asyncio.Semaphore(env.settings.transactions_per_session)
+        self._ended_txns = 0
 
     @property
     def what(self) -> str:
@@ -198,8 +199,25 @@ class Session:
             await Flush(drafts).future
 
     async def begin_transaction(self) -> None:
-        """Take a slot for one more transaction, waiting while too many are open."""
-        await self._slots.acquire()
+        """Take a slot for one more transaction, waiting while too many are open.
+
+        Raises: Overloaded: none of the open transactions ended within the client's timeout.
+        """
+        timeout_s = self._env.timeout_ms / 1000
+        while True:
+            ended = self._ended_txns
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await self._slots.acquire()
+                    return
+            except TimeoutError:
+                # Waiting in a line that moves is normal, however long the line is.
+                if self._ended_txns == ended:
+                    raise Overloaded(
+                        f"{self.what}: a producer can have {self._env.settings.transactions_per_session} "
+                        f"open transactions, and none of them ended within {timeout_s:g} s; end one, "
+                        "or use another producer (a message above 4 MiB is sent as a transaction)"
+                    ) from None
 
     def number_transaction(self) -> int:
         """Number a transaction as its first batch is queued, so that numbers grow in that order."""
@@ -215,6 +233,7 @@ class Session:
         ``NO_TXN`` if the transaction had no batch.
         """
         self.transactions.discard(number)
+        self._ended_txns += 1
         self._slots.release()
 
     # --- called by the lane ---

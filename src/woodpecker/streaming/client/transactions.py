@@ -106,7 +106,10 @@ class Transaction:
         return session.put(draft)  # type: ignore[return-value]  # whatever its result is
 
     async def __aenter__(self) -> Self:
-        """Begin; waits while the producer has as many open transactions as it may have."""
+        """Begin; waits while the producer has as many open transactions as it may have.
+
+        Raises: Overloaded: none of those ended within the client's ``timeout_s``.
+        """
         if self._beats is not None:
             raise InvalidRequest("a transaction is used once: begin a new one")
         await self._producer.session.begin_transaction()

@@ -8,9 +8,9 @@ from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.read.log_batch import PAIR_OVERHEAD_BYTES
 from woodpecker.streaming.settings import StreamSettings
 
+MAX_PROPERTIES = 4096  # of one message
 _RESERVED = KEY_HEADER[:1]
 
 
@@ -31,9 +31,11 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
     if largest > settings.key_max_bytes:
         return _invalid(f"a key of {largest} bytes; allowed are {settings.key_max_bytes}")
     for pairs in messages.properties:
+        if len(pairs) > MAX_PROPERTIES:
+            return _invalid(f"{len(pairs)} properties; allowed are {MAX_PROPERTIES} a message")
         size = 0
         for name, value in pairs:
-            size += len(name) + len(value) + PAIR_OVERHEAD_BYTES
+            size += len(name) + len(value)
             if name.startswith(_RESERVED):
                 return _invalid(
                     f"property {name!r}: names that begin with a zero byte are reserved"
