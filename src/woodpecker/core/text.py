@@ -15,6 +15,7 @@ _MARKS = {
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
 }
+_MARK = "\ufeff"
 _LONGEST_MARK = 3
 _QUOTES = ("'", '"')
 _ABOVE_LATIN = "\u2000"
@@ -49,9 +50,16 @@ def decode_text(data: bytes, what: str) -> str:
         ) from None
 
 
+def decode_loosely(data: bytes) -> str:
+    """Decode a file whose content is ASCII, but whose comments may be in any code page."""
+    encoding, _ = encoding_of(data)
+    return data.decode(encoding, errors="replace").replace(_MARK, "")
+
+
 def lines_of_text(text: str) -> list[str]:
     """Its lines without blanks around them; empty ones are left out."""
-    return [line for each in text.splitlines() if (line := each.strip())]
+    # Files that were joined with ``cat`` have a byte-order mark where each of them began.
+    return [line for each in text.splitlines() if (line := each.lstrip(_MARK).strip())]
 
 
 def decode_secret(data: bytes) -> bytes:

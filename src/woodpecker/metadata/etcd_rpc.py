@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 
 from woodpecker.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
+from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 from woodpecker.metadata import etcd_pb2 as pb
 from woodpecker.metadata.etcd_errors import is_stale_token, map_error
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
@@ -105,7 +106,9 @@ class EtcdTls:
     def credentials(self) -> grpc.ChannelCredentials:
         """Read the files. Raises: InvalidRequest: one cannot be read."""
         return grpc.ssl_channel_credentials(
-            _read(self.ca_file), _read(self.key_file), _read(self.certificate_file)
+            _read(self.ca_file, "ca_file", CERTIFICATE),
+            _read(self.key_file, "key_file", PRIVATE_KEY),
+            _read(self.certificate_file, "cert_file", CERTIFICATE),
         )
 
 
@@ -351,13 +354,8 @@ def _with_port(endpoint: str) -> str:
     return endpoint
 
 
-def _read(file: str | Path | None) -> bytes | None:
-    if file is None:
-        return None
-    try:
-        return Path(file).read_bytes()
-    except OSError as error:
-        raise InvalidRequest(f"TLS file {file} cannot be read ({error})") from error
+def _read(file: str | Path | None, option: str, kind: str) -> bytes | None:
+    return None if file is None else read_pem(file, f"etcd's {option}", kind)
 
 
 def _encode(message: Message) -> bytes:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from woodpecker.core.text import decode_secret, setting_of
+from woodpecker.core.text import decode_loosely, decode_secret, lines_of_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
 
@@ -88,7 +88,7 @@ def make_access(
     return Access(
         secret=_secret(secret) if file is None else read_secret(file),
         secret_file=file,
-        key=(key or "").strip() if key_path is None else read_key(key_path),
+        key=_key((key or "").strip(), f"key= or {KEY}") if key_path is None else read_key(key_path),
         key_file=key_path,
         tls_ca=paths.get("tls_ca"),
         tls_cert=paths.get("tls_cert"),
@@ -120,7 +120,9 @@ def _from_environment(
 def _secret(given: str | bytes | None) -> bytes:
     if given is None:
         return b""
-    return _usable(given.encode() if isinstance(given, str) else given, "secret=")
+    return _usable(
+        given.encode(errors="surrogateescape") if isinstance(given, str) else given, "secret="
+    )
 
 
 def read_secret(path: Path) -> bytes:
@@ -129,8 +131,24 @@ def read_secret(path: Path) -> bytes:
 
 
 def read_key(path: Path) -> str:
-    """Read ``USER:KEY`` from a file. Raises: InvalidRequest: it is empty or too long. OSError."""
-    return _usable(decode_secret(path.read_bytes()), f"key_file={path}").decode(errors="replace")
+    """Read ``USER:KEY`` from a file, which may also have comment lines that begin with ``#``.
+
+    Raises: InvalidRequest: it holds no key, or something else besides. OSError.
+    """
+    source = f"key_file={path}"
+    lines = [line for line in lines_of_text(decode_loosely(path.read_bytes())) if line[0] != "#"]
+    key = _key(setting_of("\n".join(lines)), source)
+    return _usable(key.encode(), source).decode()
+
+
+def _key(text: str, source: str) -> str:
+    """Refuse what cannot be sent in a header. The message must not repeat the key."""
+    if not (text.isascii() and text.isprintable()):
+        raise InvalidRequest(
+            f"{source}: a key is the one line USER:KEY that `woodpecker user add` printed, but this has "
+            + ("several lines" if "\n" in text else "characters that no key contains")
+        )
+    return text
 
 
 def _usable(secret: bytes, source: str) -> bytes:

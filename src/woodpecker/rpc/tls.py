@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, openssl_file
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 
@@ -20,6 +21,7 @@ NEEDS_CERTIFICATE = (
     "it asks for a certificate of the client: give tls_cert and tls_key. For channels, a user's key or the "
     "secret is enough only if the members run with --client-certificates off"
 )
+_WRONG_KEY = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -174,25 +176,49 @@ def _probing_context(
 
 def _filled(context: ssl.SSLContext, access: Access) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    what = access.tls_ca
-    try:
-        if access.tls_ca is not None:
-            context.load_verify_locations(access.tls_ca)
-        what = access.tls_cert
-        if access.tls_cert is not None:
-            context.load_cert_chain(access.tls_cert, access.tls_key)
-            _check_dates(access.tls_cert)
-    except (ssl.SSLError, OSError) as error:
-        raise InvalidRequest(f"{what}: no usable certificate or key: {error}") from error
+    if access.tls_ca is not None:
+        with openssl_file(access.tls_ca, "tls_ca", CERTIFICATE) as file:
+            _load_certificates(context, file, f"tls_ca={access.tls_ca}")
+    if access.tls_cert is not None:
+        _load_identity(context, access.tls_cert, access.tls_key or access.tls_cert)
     return context
 
 
-def _check_dates(path: Path) -> None:
+def _load_certificates(context: ssl.SSLContext, file: str | Path, where: str) -> None:
+    try:
+        context.load_verify_locations(file)
+    except OSError as error:
+        raise InvalidRequest(f"{where}: no usable certificate: it is damaged ({error})") from error
+
+
+def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
+    where = f"tls_cert={certificate}"
+    with (
+        openssl_file(certificate, "tls_cert", CERTIFICATE) as certificate_file,
+        openssl_file(key, "tls_key", PRIVATE_KEY) as key_file,
+    ):
+        # ``load_cert_chain`` does not say which of its two files is wrong, so try one alone first.
+        _load_certificates(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), certificate_file, where)
+        try:
+            context.load_cert_chain(certificate_file, key_file)
+            _check_dates(certificate_file, where)
+        except OSError as error:
+            reason = getattr(error, "reason", None)
+            if reason in _WRONG_KEY:
+                raise InvalidRequest(f"tls_key={key} is not the key of {where}") from error
+            # OpenSSL gives a reason when it dislikes a certificate, and none when it cannot parse a key.
+            what = f"{where}: no usable certificate"
+            if reason is None or reason == "PEM_LIB":
+                what = f"tls_key={key}: no usable private key: it is damaged"
+            raise InvalidRequest(f"{what} ({error})") from error
+
+
+def _check_dates(file: str | Path, where: str) -> None:
     """Raises: InvalidRequest: nobody would take this certificate today."""
     look: Any = getattr(ssl, "_ssl")._test_decode_cert  # noqa: B009, SLF001  nothing public reads a file
-    found = look(str(path))
+    found = look(str(file))
     now_s = SystemRuntime().now_us() / 1e6  # as OpenSSL does, which judges by the machine's clock
     if ssl.cert_time_to_seconds(found["notAfter"]) < now_s:
-        raise InvalidRequest(f"{path}: the certificate has expired on {found['notAfter']}")
+        raise InvalidRequest(f"{where}: the certificate has expired on {found['notAfter']}")
     if ssl.cert_time_to_seconds(found["notBefore"]) > now_s:
-        raise InvalidRequest(f"{path}: the certificate is not good before {found['notBefore']}")
+        raise InvalidRequest(f"{where}: the certificate is not good before {found['notBefore']}")

@@ -358,7 +358,7 @@ class TestTls:
             async with client(Access(tls_ca=junk)):
                 pass
         swapped = Access(tls_cert=files.server_certificate_file, tls_key=files.client_key_file)
-        with pytest.raises(InvalidRequest, match=r"server\.pem: no usable"):
+        with pytest.raises(InvalidRequest, match=r"client\.key is not the key of"):
             async with served(access=swapped):
                 pass
         with pytest.raises(InvalidRequest, match="needs tls_cert"):

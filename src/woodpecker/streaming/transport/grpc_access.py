@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-from pathlib import Path
 from typing import Any
 
 import grpc
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, server_context, state_of
 
@@ -24,9 +24,7 @@ def client_credentials(access: Access) -> grpc.ChannelCredentials | None:
     if not access.has_tls:
         return None
     client_context(access)  # says what is wrong with a file; gRPC only fails later
-    return grpc.ssl_channel_credentials(
-        _bytes(access.tls_ca), _bytes(access.tls_key), _bytes(access.tls_cert)
-    )
+    return grpc.ssl_channel_credentials(*_pems(access))
 
 
 def server_credentials(access: Access) -> grpc.ServerCredentials | None:
@@ -61,17 +59,22 @@ class _ServerFiles:
         is_first, self._seen = self._seen is None, state
         try:
             server_context(self._access)
-            pair = _bytes(self._access.tls_key) or b"", _bytes(self._access.tls_cert) or b""
-            root = _bytes(self._access.tls_ca)
-        except (InvalidRequest, OSError) as error:
+            root, key, certificate = _pems(self._access)
+        except InvalidRequest as error:
             if is_first:
                 raise
             _log.warning("the certificate stays as it was: %s", error)
             return None
         if not is_first:
             _log.info("%s was read again", self._access.tls_cert)
-        return grpc.ssl_server_certificate_configuration([pair], root)
+        return grpc.ssl_server_certificate_configuration([(key or b"", certificate or b"")], root)
 
 
-def _bytes(path: Path | None) -> bytes | None:
-    return None if path is None else path.read_bytes()
+def _pems(access: Access) -> tuple[bytes | None, bytes | None, bytes | None]:
+    """Read the authority's certificates, the private key and the own certificate."""
+    ca, key, certificate = access.tls_ca, access.tls_key, access.tls_cert
+    return (
+        None if ca is None else read_pem(ca, "tls_ca", CERTIFICATE),
+        None if key is None else read_pem(key, "tls_key", PRIVATE_KEY),
+        None if certificate is None else read_pem(certificate, "tls_cert", CERTIFICATE),
+    )
