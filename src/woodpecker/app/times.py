@@ -12,6 +12,8 @@ from woodpecker.runtime.runtime import SystemRuntime
 HINT = "a time as 2026-01-31T12:00:00Z, 2026-01-31 or 1h (an hour ago)"
 
 _DIGITS = re.compile(r"[\d.]*\Z")
+# ``fromisoformat`` accepts any character after the date, so it would read 2026-12-20+01:00 as 01:00.
+_WRONG_SEPARATOR = re.compile(r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?+)[-+\d]")
 
 
 def moment_of(text: str, now: datetime | None = None) -> datetime | None:
@@ -29,6 +31,8 @@ def moment_of(text: str, now: datetime | None = None) -> datetime | None:
             return None
     if _DIGITS.match(text):
         # A plain number is a seq or a channel position that was too long, and never a date.
+        return None
+    if _WRONG_SEPARATOR.match(text):
         return None
     try:
         moment = datetime.fromisoformat(text)

@@ -1,45 +1,99 @@
-"""Sizes and spans as people write them: ``1GB``, ``64MiB``, ``7d``, ``1h30m``."""
+"""Sizes and durations as people write them: ``1GB``, ``64MiB``, ``7d``, ``1h 30m``."""
 
 from __future__ import annotations
 
 import re
+from fractions import Fraction
 
-_SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([kKMGT]i?)?B?")
-_BYTES = {"k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
+SIZE_FORMS = "a size such as 500kB, 8.2MB or 64MiB"
+DURATION_FORMS = "a duration such as 250ms, 1h30m or 7d"
+
+_SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([A-Za-z]*)")
+_PREFIXES = {"k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
     "ki": 1 << 10, "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40,
 }  # fmt: skip
-_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
-_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,6})?)(ms|[smhdw])")
-_SPAN = re.compile(rf"(?:{_PART.pattern})+")
-_IN_ONE = {"_s": 1, "_ms": 1000}  # second
+# "Mb" means megabits, and a bare "m" is 10^6 to some programs and 2^20 to others. Neither is guessed.
+_BYTES = dict.fromkeys(("", "B", "b", "byte", "bytes"), 1) | {
+    unit: factor
+    for prefix, factor in _PREFIXES.items()
+    for unit in (prefix, f"{prefix}B", f"{prefix.upper()}B", f"{prefix.lower()}b")
+}
+# A bare "M" may mean months, so it is the one unit whose case matters.
+_SECONDS = {
+    unit: seconds
+    for units, seconds in (
+        ("ms msec millisecond milliseconds", Fraction(1, 1000)),
+        ("s sec secs second seconds", Fraction(1)),
+        ("m min mins minute minutes", Fraction(60)),
+        ("h hr hrs hour hours", Fraction(3600)),
+        ("d day days", Fraction(86_400)),
+        ("w week weeks", Fraction(7 * 86_400)),
+    )
+    for unit in units.split()
+}
+_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,6})?) *([A-Za-z]++) *")
+_DURATION = re.compile(rf"(?:{_PART.pattern})+")
+_PER_SECOND = {"s": 1, "ms": 1000}
 
 
 def bytes_in(text: str) -> float | None:
-    """The size that ``text`` names; None: it names none."""
-    found = _SIZE.fullmatch(text)
-    return None if found is None else float(found[1]) * _BYTES.get(found[2], 1)
+    """Return the size that ``text`` names, or None if it is not a size."""
+    size = _size(text)
+    return None if size is None else float(size)
 
 
 def seconds_in(text: str) -> float | None:
-    """The span that ``text`` names; None: it names none."""
-    if not _SPAN.fullmatch(text):
-        return None
-    return sum(float(count) * _SECONDS[unit] for count, unit in _PART.findall(text))
+    """Return the duration that ``text`` names, or None if it is not a duration."""
+    seconds = _duration(text)
+    return None if seconds is None else float(seconds)
+
+
+def amount_of(name: str, text: str) -> Fraction | None:
+    """Convert a size or duration to the unit that ends the setting's name, such as ``_ms``."""
+    unit = name.rpartition("_")[2]
+    if unit == "bytes":
+        size = _size(text)
+        # 0.1GiB is not a whole number of bytes, but nobody who writes it cares about the fraction.
+        if size is not None and size >= 100 and text[-1].isalpha():
+            return Fraction(round(size))
+        return size
+    seconds = _duration(text) if unit in _PER_SECOND else None
+    return None if seconds is None else seconds * _PER_SECOND[unit]
 
 
 def whole_number(name: str, text: str) -> int | None:
-    """The value of a setting whose name ends in its unit: ``7d`` of ``retention_age_s``.
+    """Return the value of a setting whose name ends in its unit: ``7d`` for ``retention_age_s``.
 
-    Returns: None: it is no number, or not a whole one of that unit.
+    Returns: None if it is not a number, or not a whole number of that unit.
     """
     try:
         return int(text)
     except ValueError:
-        pass
-    amount = None
-    if name.endswith("_bytes"):
-        amount = bytes_in(text)
-    elif (unit := name[name.rfind("_") :]) in _IN_ONE:
-        seconds = seconds_in(text)
-        amount = None if seconds is None else round(seconds * _IN_ONE[unit], 6)
-    return int(amount) if amount is not None and amount == int(amount) else None
+        amount = amount_of(name, text)
+        return int(amount) if amount is not None and amount.denominator == 1 else None
+
+
+def other_forms(name: str) -> str:
+    """Return the end of an error message that shows what a setting accepts besides numbers."""
+    unit = name.rpartition("_")[2]
+    if unit == "bytes":
+        return f", or {SIZE_FORMS}"
+    return f", or {DURATION_FORMS}" if unit in _PER_SECOND else ""
+
+
+def _size(text: str) -> Fraction | None:
+    found = _SIZE.fullmatch(text)
+    if found is None or found[2] not in _BYTES:
+        return None
+    return Fraction(found[1]) * _BYTES[found[2]]
+
+
+def _duration(text: str) -> Fraction | None:
+    if not _DURATION.fullmatch(text):
+        return None
+    seconds = Fraction(0)
+    for count, unit in _PART.findall(text):
+        if unit == "M" or unit.lower() not in _SECONDS:
+            return None
+        seconds += Fraction(count) * _SECONDS[unit.lower()]
+    return seconds

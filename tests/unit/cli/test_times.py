@@ -71,6 +71,14 @@ def test_what_is_no_time(text: str) -> None:
             start_of(text)
 
 
+@pytest.mark.parametrize(
+    "text", ["2026-12-20+01:00", "2026-12-20-05:00", "20261220+0100", "2026-W51-7+01:00"]
+)
+def test_the_zone_of_a_date_is_not_taken_for_a_time_of_day(text: str) -> None:
+    with pytest.raises(InvalidRequest, match="or a time as 2026-01-31T12:00:00Z"):
+        start_of(text)
+
+
 def test_places_in_a_log(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n1\n2\n", tmp_path)
