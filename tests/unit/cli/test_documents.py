@@ -115,6 +115,49 @@ def test_a_key_of_null_is_none() -> None:
     assert [key_in(line, "k", 1) for line in lines] == [None, b"null", b"7", b'{"a":1}']
 
 
+def test_one_number_is_one_key() -> None:
+    numbers = [b"1041", b"1041.0", b"1.041e3", b"9007199254740993.0", b"1.50", b"-0.0"]
+    keys = [key_in(b'{"id": %s}' % number, "id", 1) for number in numbers]
+    assert keys == [b"1041", b"1041", b"1041", b"9007199254740993", b"1.5", b"0"]
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        (b'{"id":"a","value":NaN}', "JSON has no NaN"),
+        (b'{"id":"a","value":-Infinity}', "not JSON"),
+        (b'{"id":"gr\xfcn"}', "0xfc is not UTF-8"),
+        (b'{"id":"a",}', "trailing comma"),
+        (b'{"ID":"a"}', "with the field 'id'"),
+    ],
+)
+def test_why_a_line_has_no_key_is_said(line: bytes, said: str) -> None:
+    with pytest.raises(InvalidRequest, match=f"line 4 .*{said}"):
+        key_in(line, "id", 4)
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+def test_joined_files_have_a_mark_each(form: str, encoding: str, size: int) -> None:
+    data = f"{form}\n".encode(encoding) * 2
+    assert [json.loads(each) for each in _cut(data, size)] == WANTED * 2
+
+
+@pytest.mark.parametrize("form", ["{0}", "{0}\n{0}\n", "[{0}]", "[\n{0}\n]"])
+def test_a_document_in_very_many_chunks_is_read_once(form: str) -> None:
+    """If each chunk made the splitter start over, it would examine a terabyte and never finish."""
+    document = json.dumps({"payload": ("x" * 998 + '"') * 16_000})
+    assert set(_cut(form.format(document).encode(), 128)) == {document.encode()}
+
+
+def test_an_array_on_one_line_may_be_longer_than_a_document(monkeypatch) -> None:
+    monkeypatch.setattr("woodpecker.cli.common.documents.LONGEST_BYTES", 100)
+    assert len(_cut(json.dumps(WANTED * 10).encode(), 7)) == 30
+    with pytest.raises(InvalidRequest, match="line 2 is longer"):
+        _cut(b'{}\n{"payload": "' + bytes(200), 7)
+
+
 def test_times_in_nanoseconds_are_refused(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     file = tmp_path / "f"

@@ -11,6 +11,7 @@ from __future__ import annotations
 from base64 import b64encode
 from binascii import Error as Base64Error
 from binascii import a2b_base64
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -23,6 +24,7 @@ _KEYS = {
     "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
     "properties_base64", "payload", "payload_base64",
 }  # fmt: skip
+_decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
 def as_object(message: Message | TickSignal) -> dict[str, Any]:
@@ -78,16 +80,23 @@ def message_from_json(line: bytes, number: int) -> Message:
 
 
 def key_in(line: bytes, field: str, number: int) -> bytes | None:
-    """The member ``field`` of the JSON object on line ``number``, as a key; null is none.
+    """Return the ``field`` of the JSON object on line ``number`` as a key. Null means no key.
 
     Raises: InvalidRequest.
     """
     try:
-        value = decode(line)[field]
-    except (ValueError, TypeError, KeyError):
+        found = decode(line)
+    except ValueError as error:
+        raise InvalidRequest(f"line {number} is not JSON, as --key-from needs: {error}") from None
+    if not isinstance(found, dict) or field not in found:
         raise InvalidRequest(
-            f"line {number} is no JSON object with a member {field!r}, which --key-from asks for"
-        ) from None
+            f"line {number} is not a JSON object with the field {field!r}, which --key-from asks for"
+        )
+    value = found[field]
+    if isinstance(value, float) and value.is_integer():
+        # Exports of tables write 1041 as 1041.0. Decode it again, as a float drops digits of long ids.
+        exact = _decode_exactly(line)[field]
+        value = int(exact) if exact == int(exact) else value
     if value is None:
         return None
     return value.encode() if isinstance(value, str) else msgspec.json.encode(value)

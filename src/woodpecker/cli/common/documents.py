@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,6 +16,10 @@ from woodpecker.errors import InvalidRequest
 LONGEST_BYTES = 2 * MAX_PAYLOAD_BYTES  # the largest payload in base64, with room for the rest
 DEEPEST = 500  # Python's own limit differs by version, and by who calls
 _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|["\[\]{}]', re.DOTALL)
+_IN_STRING = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
+_NOT_A_NUMBER = re.compile(rb"NaN|Infinity")
+_AT_BYTE = re.compile(r"\(byte (\d+)\)")
+_BLANK = b" \t\r\n" + BOM_UTF8
 _BETWEEN = b" \t\r\n,"
 
 
@@ -33,6 +38,14 @@ def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
         return msgspec.json.decode(data)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
+    except UnicodeDecodeError as error:
+        wrong = error.object[error.start]
+        raise ValueError(f"the byte 0x{wrong:02x} is not UTF-8; save the input as UTF-8") from None
+    except ValueError as error:
+        at = _AT_BYTE.search(str(error))
+        if at is not None and (word := _NOT_A_NUMBER.match(data, int(at[1]))):
+            raise ValueError(f"JSON has no {word[0].decode()} {at[0]}; write null") from None
+        raise
 
 
 def _depth(data: bytes) -> int:
@@ -63,49 +76,56 @@ def text_pairs(found: Mapping[str, Any], name: str) -> list[tuple[str, str]]:
 
 
 class Documents:
-    """Splits input into documents, by lines or by brackets, depending on its first line."""
+    """Splits input into documents, by lines or by brackets, depending on its first line.
+
+    Each byte is examined a fixed number of times, however many chunks a document spans.
+    """
 
     def __init__(self) -> None:
         self._utf8 = Utf8()
-        self._pending = b""
+        self._pending = bytearray()
         self._line = 1  # where the pending bytes begin
         self._brackets: _Brackets | None = None
         self._by_lines = False
 
     def cut(self, chunk: bytes) -> list[Document]:
         """The documents complete with this piece of input. Raises: InvalidRequest."""
-        data = self._pending + self._utf8.take(chunk)
-        if not self._by_lines and self._brackets is None:
-            self._decide(data, is_end=False)
-        return self._cut(data, is_end=False)
+        return self._take(self._utf8.take(chunk), is_end=False)
 
     def rest(self) -> list[Document]:
         """What is left at the end of the input. Raises: InvalidRequest: it ends within a document."""
-        data = self._pending + self._utf8.take(b"")
-        if not self._by_lines and self._brackets is None:
-            self._decide(data, is_end=True)
-        return self._cut(data, is_end=True)
+        return self._take(self._utf8.take(b""), is_end=True)
 
-    def _decide(self, data: bytes, *, is_end: bool) -> None:
-        first, newline, _ = data.lstrip().partition(b"\n")
-        if not newline and not is_end:
+    def _take(self, data: bytes, *, is_end: bool) -> list[Document]:
+        self._pending += data
+        has_line = is_end or b"\n" in data
+        is_too_long = len(self._pending) > LONGEST_BYTES
+        if not self._by_lines and self._brackets is None and (has_line or is_too_long):
+            self._decide(is_forced=is_end or is_too_long)
+        if self._brackets is not None:
+            return self._brackets.cut(self._pending, is_end=is_end)
+        found = self._lines(is_end=is_end) if self._by_lines and has_line else []
+        if len(self._pending) > LONGEST_BYTES:
+            raise _too_long(self._line)
+        return found
+
+    def _decide(self, *, is_forced: bool) -> None:
+        first, newline, _ = bytes(self._pending).lstrip(_BLANK).partition(b"\n")
+        if not newline and not is_forced:
             return
         if first.startswith(b"[") or (first.startswith(b"{") and _is_cut_off(first)):
             self._brackets = _Brackets()
         else:
             self._by_lines = True
 
-    def _cut(self, data: bytes, *, is_end: bool) -> list[Document]:
-        if self._brackets is not None:
-            found, self._pending = self._brackets.cut(data, is_end=is_end)
-            return found
-        lines = data.split(b"\n") if self._by_lines else [data]
-        self._pending = b"" if is_end else lines.pop()
-        if len(self._pending) > LONGEST_BYTES:
-            raise _too_long(self._line + len(lines))
+    def _lines(self, *, is_end: bool) -> list[Document]:
+        lines = bytes(self._pending).split(b"\n")
+        self._pending[:] = b"" if is_end else lines.pop()
         first, self._line = self._line, self._line + len(lines)
         return [
-            Document(each, at) for at, line in enumerate(lines, first) if (each := line.strip())
+            Document(each, at)
+            for at, line in enumerate(lines, first)
+            if (each := line.removeprefix(BOM_UTF8).strip())
         ]
 
 
@@ -117,47 +137,64 @@ class _Brackets:
         self._scanned = 0  # of the pending bytes
         self._depth = 0
         self._is_array = False
+        self._is_in_string = False
 
-    def cut(self, data: bytes, *, is_end: bool) -> tuple[list[Document], bytes]:
-        """Documents, and the bytes that belong to the next one. Raises: InvalidRequest."""
+    def cut(self, data: bytearray, *, is_end: bool) -> list[Document]:
+        """Remove the complete documents from ``data`` and return them. Raises: InvalidRequest."""
         found: list[Document] = []
-        done = 0  # all before it is told or skipped
-        start = 0
-        at = self._scanned
-        while (token := _TOKEN.search(data, at)) is not None:
-            mark = token[0]
-            if mark == b'"':  # a text that has no end yet
-                break
-            at = token.end()
-            if mark in (b"{", b"["):
+        done = 0  # all before it is returned or skipped
+        for mark, at in self._marks(data):
+            if mark in b"{[":
                 if self._depth == 0:
-                    done = start = self._skip(data, done, token.start())
+                    done = self._skip(data, done, at)
                     if mark == b"[" and not self._is_array:
-                        self._is_array, done = True, at
+                        self._is_array, done = True, at + 1
                         continue
                 self._depth += 1
-            elif mark in (b"}", b"]"):
-                if self._depth == 0:
-                    done = self._skip(data, done, token.start()) + 1
-                    self._is_array = False
-                    continue
+            elif self._depth == 0:
+                done = self._skip(data, done, at) + 1
+                self._is_array = False
+            else:
                 self._depth -= 1
                 if self._depth == 0:
-                    found.append(Document(data[start:at], self._line))
-                    self._line += data.count(b"\n", start, at)
-                    done = at
-        else:
-            at = len(data)
+                    found.append(Document(bytes(data[done : at + 1]), self._line))
+                    self._line += data.count(b"\n", done, at)
+                    done = at + 1
         if is_end:
             self._check_end(data, done)
         if len(data) - done > LONGEST_BYTES:
             raise _too_long(self._line)
-        self._scanned = at - done
-        return found, data[done:]
+        self._scanned -= done
+        del data[:done]
+        return found
 
-    def _skip(self, data: bytes, begin: int, end: int) -> int:
+    def _marks(self, data: bytearray) -> Iterator[tuple[bytes, int]]:
+        """Yield each bracket outside of strings with its place, from where the last call stopped."""
+        at = self._scanned
+        while True:
+            if self._is_in_string:
+                inside = _IN_STRING.match(data, at)
+                assert inside is not None
+                at = inside.end()
+                if data[at : at + 1] != b'"':
+                    break
+                at, self._is_in_string = at + 1, False
+            token = _TOKEN.search(data, at)
+            if token is None:
+                at = len(data)
+                break
+            at = token.end()
+            if at - token.start() > 1:
+                continue  # a whole string
+            if token[0] == b'"':
+                self._is_in_string = True
+            else:
+                yield token[0], at - 1
+        self._scanned = at
+
+    def _skip(self, data: bytearray, begin: int, end: int) -> int:
         """Only blanks and commas stand between documents."""
-        gap = data[begin:end]
+        gap = data[begin:end].replace(BOM_UTF8, b"")
         stranger = gap.strip(_BETWEEN)
         if stranger:
             line = self._line + gap.count(b"\n", 0, gap.index(stranger))
@@ -167,7 +204,7 @@ class _Brackets:
         self._line += gap.count(b"\n")
         return end
 
-    def _check_end(self, data: bytes, done: int) -> None:
+    def _check_end(self, data: bytearray, done: int) -> None:
         if self._depth or self._is_array:
             raise InvalidRequest(
                 f"the JSON that begins on line {self._line} has no end: the input is cut off"
