@@ -240,6 +240,36 @@ class Queue:
         self._bytes += size
         self._open_quick_way()
 
+    def can_join(self, future: asyncio.Future[Result] | None, size_bytes: int) -> bool:
+        """Whether ``future`` is that of the newest item, and its draft takes so much more."""
+        draft = self._filling
+        return (
+            draft is not None
+            and draft.timestamps is not None
+            and draft.futures[-1] is future
+            and draft.queued_bytes + size_bytes < self.cut_bytes
+            and self._bytes + size_bytes <= self.max_bytes
+            and not self.has_waiters
+        )
+
+    def join(
+        self, payloads: Sequence[bytes], payload_bytes: int, size_bytes: int,
+        headers: Sequence[HeaderList] | None, timestamps: range, column: bytes,
+    ) -> None:  # fmt: skip
+        """Add a batch to the newest item, after ``can_join`` has allowed ``size_bytes``.
+
+        Raises: InvalidRequest: the policy rejects a timestamp. Nothing was queued.
+        """
+        draft, count = self._filling, len(payloads)
+        assert draft is not None
+        self._add_columns(draft, count, headers, self._stamps(count, timestamps))
+        draft.batches.append(BatchMark(first=len(draft.payloads), count=count, column=column))
+        draft.payloads.extend(payloads)
+        draft.payload_bytes += payload_bytes
+        draft.queued_bytes += size_bytes
+        self._next_seq += count
+        self._bytes += size_bytes
+
     def attach(self, future: asyncio.Future[Result]) -> None:
         """Complete ``future`` together with the last draft in the queue."""
         self.settle()

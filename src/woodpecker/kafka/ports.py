@@ -265,7 +265,7 @@ class Outcome(Protocol):
         """Return the base offset once the outcome is known. Raises: Refused."""
 
     def add_done_callback(self, told: Callable[[Any], object], /) -> None:
-        """Call ``told`` when the outcome is known."""
+        """Call ``told`` when the outcome is known. It must not raise or produce a batch."""
 
 
 class Partition(Protocol):
@@ -293,6 +293,13 @@ class Partition(Protocol):
         Raises:
             Refused: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
                 INVALID_PRODUCER_EPOCH, INVALID_TIMESTAMP, MESSAGE_TOO_LARGE or REQUEST_TIMED_OUT.
+        """
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the log is so far behind that the caller should keep further batches for now.
+
+        ``produce`` would accept them, but could not drop them when their client gives up.
         """
 
     def throttle_ms(self) -> int:

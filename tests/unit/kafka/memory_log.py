@@ -33,6 +33,7 @@ class MemoryPartition:
     rules: BatchRules = field(default_factory=BatchRules)
     bells: list[Any] = field(default_factory=list)
     results: dict[Any, int] = field(default_factory=dict)
+    is_stalled: bool = False
 
     @property
     def end(self):

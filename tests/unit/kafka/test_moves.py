@@ -16,6 +16,7 @@ from woodpecker.kafka.wire.groups_api import (
     LeavingMember,
 )
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
+from woodpecker.streaming.core.offsets import SEQUENCES
 
 
 def elsewhere(*_):
@@ -61,6 +62,20 @@ async def test_no_batch_overtakes_one_that_came_before_its_partition_was_served(
     assert await produce(broker, 2, 1) == Error.LEADER_NOT_AVAILABLE
     for sequence in range(3):
         assert await produce(broker, sequence, 1) == Error.NONE
+
+
+async def test_the_order_holds_where_sequence_numbers_wrap_around(broker, log, monkeypatch):
+    monkeypatch.setattr(producing, "EARLY_MS", 600_000)
+    await send_too_early(broker, log, (SEQUENCES - 1, 0))
+    assert await produce(broker, 0) == Error.LEADER_NOT_AVAILABLE
+    for sequence in SEQUENCES - 1, 0:
+        assert await produce(broker, sequence) == Error.NONE
+
+
+async def test_a_retry_from_before_the_wrap_around_is_not_held_back(broker, log, monkeypatch):
+    monkeypatch.setattr(producing, "EARLY_MS", 600_000)
+    await send_too_early(broker, log, (0, 0))
+    assert await produce(broker, SEQUENCES - 1) == Error.NONE
 
 
 async def test_a_batch_that_went_elsewhere_is_not_awaited_for_ever(broker, log, monkeypatch):

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from woodpecker.kafka.context import RequestContext
 
 PLAIN = "PLAIN"
+_ANYBODY = Principal()
 
 
 # ----------------------------------------------------------------------------------------- login
@@ -95,7 +96,7 @@ def _answer(context: RequestContext, text: str) -> str:
 
 def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None:
     """Return why the client lacks this permission on the topic, or None if it has it."""
-    found = context.authorizer.refusal(right, topic, context.session.principal or Principal())
+    found = context.authorizer.refusal(right, topic, context.session.principal or _ANYBODY)
     if found is None:
         return None
     reasons = {

@@ -44,6 +44,7 @@ from woodpecker.kafka.wire.records_api import (
     ProduceTopicResponse,
 )
 from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.offsets import comes_after
 
 # Both values of acks mean the same here, because every acknowledged batch is durable.
 DURABLE = (-1, 1)
@@ -54,6 +55,7 @@ NO_TIME = -1
 INT32_MAX = 0x7FFFFFFF
 # Members tell each other once a second who is waiting for a quota.
 THROTTLE_STEP_MS = 1_000
+STALLED_STEP_MS = 50
 
 
 class _PendingBatch(Struct):
@@ -69,7 +71,8 @@ class _PendingBatch(Struct):
 
 async def produce(context: RequestContext, request: ProduceRequest) -> Later:
     """Hand all batches to the log and return without waiting for them to become durable."""
-    limited = await _limited(context, request)
+    rules = context.authorizer.rules
+    limited = await _limited(context, request) if rules is not None and rules.quotas else []
     if limited:
         await _wait_for_quotas(context, limited)
     begun = []
@@ -83,14 +86,16 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
                 one.error, one.message = Error.MESSAGE_TOO_LARGE, context.session.too_large
             else:
                 await _begin(context, one, partition)
-    waits = (one.offset for one in reversed(begun) if one.offset is not None)
-    return Later(waits, partial(_finish, context, request.acks, begun, _throttle_ms(limited)))
+    waits = [one.offset for one in begun if one.offset is not None]
+    return Later(
+        reversed(waits), partial(_finish, context, request.acks, begun, _throttle_ms(limited))
+    )
 
 
 async def _limited(context: RequestContext, request: ProduceRequest) -> list[Partition]:
     """Return the partitions of the request that a quota may apply to."""
-    rules, found = context.authorizer.rules, []
-    for topic in request.topic_data if rules is not None and rules.quotas else ():
+    found = []
+    for topic in request.topic_data:
         if refusal(context, Right.WRITE, topic.name) is None:
             for sent in topic.partition_data:
                 # The batch gets the same refusal later, and the response reports it then.
@@ -120,6 +125,8 @@ async def _begin(context: RequestContext, one: _PendingBatch, sent: ProduceParti
         data = sent.records or b""
         head = check(memoryview(data))
         partition = await _open(context, one, head)
+        while partition.is_stalled:
+            await context.runtime.sleep_ms(STALLED_STEP_MS)
         rules, newest_ms = partition.rules, head.newest_ms
         _validate_topic_rules(context, rules, data)
         if rules.has_append_time:
@@ -181,7 +188,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
         if len(early) > EARLY_MAX_COUNT:
             raise HangUp("it writes to too many partitions that are not served here") from None
         raise
-    if head.sequence > first:
+    if comes_after(head.sequence, first):
         text = f"sequence {first} was refused for the moment and comes first"
         raise Refused(Error.LEADER_NOT_AVAILABLE, text)
     early.pop(key, None)

@@ -1,60 +1,57 @@
-"""Appends the record batches of Kafka producers to the log of a pchannel."""
+"""Appends the record batches of Kafka producers to the log of a pchannel, a turn at a time."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-
-from msgspec import Struct
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from functools import partial
+from typing import Any
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.batch_meta import BatchMeta, Records
+from woodpecker.streaming.core.admission import Pressure, Refuse
+from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.kafka_admission import Again, validate_records
+from woodpecker.streaming.core.rates import Mode
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
-from woodpecker.streaming.node.sequencer import refusal_of
+from woodpecker.streaming.node.sequencer import ClockReading, refusal_of
 
 LATER_MS = 100
+# Batches wait this long for a log that has no space, for example on a full disk. After that they
+# are refused, so that their producers learn the reason.
+FULL_WAIT_MS = 5_000
+# Kafka's batches leave this share of the queue free. They cannot be sent at a lower rate, so a
+# flood of them would otherwise keep the queue so full that native producers are slowed or refused.
+SPARED_SHARE = 0.3
+
+# Back-pressure makes a batch wait and never refuses it. A producer that is not idempotent would
+# send a refused batch again behind later ones, and one with acks=0 would not send it again at all.
+_NO_PRESSURE = Pressure()
 
 
-class _Sent(Struct, frozen=True, kw_only=True):
-    """Holds one produced batch and the future for its outcome."""
+class _Sent:
+    """One produced batch and its outcome. It implements ``kafka.ports.Outcome``.
 
-    vcid: int
-    batch: NewBatch
-    records: Records
-    connection: Connection
-    ahead_max_ms: int
-    done: asyncio.Future[int]
-
-
-class BatchAppender:
-    """Validates and appends record batches in arrival order, for one leader on one event loop.
-
-    A batch that the log has no room for waits here, and so do all batches after it. Nothing is
-    awaited between validating a batch and writing it, so the validation cannot go stale [C5].
+    Unlike a future, it calls back at once, which saves a turn of the event loop for each batch.
     """
 
-    def __init__(self, leader: PchannelLeader) -> None:
-        self._leader = leader
-        self._waiting: deque[_Sent] = deque()
-        self._tasks = TaskSet(leader.runtime)
+    __slots__ = (
+        "_callbacks", "_error", "_is_done", "ahead_max_ms", "connection", "data", "offset",
+        "records", "vcid",
+    )  # fmt: skip
 
-    def put(
+    def __init__(
         self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
-    ) -> asyncio.Future[int]:
-        """Append a batch after all earlier ones.
-
-        The future resolves to the base offset once the batch is durable, or raises Refused.
-        """
-        done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        records = Records(
+    ) -> None:
+        self.vcid = vcid
+        self.data = batch.data
+        self.records = Records(
             count=batch.count,
             size_bytes=len(batch.data),
             newest_ms=max(batch.newest_ms, -1),
@@ -62,100 +59,178 @@ class BatchAppender:
             epoch=batch.producer_epoch,
             sequence=batch.sequence,
         )
-        sent = _Sent(
-            vcid=vcid,
-            batch=batch,
-            records=records,
-            connection=connection,
-            ahead_max_ms=ahead_max_ms,
-            done=done,
-        )
-        if self._waiting or not self._leader.has_room(_cost_of(sent)):
-            self._waiting.append(sent)
-            if len(self._waiting) == 1:
-                self._spawn(self._write_waiting(), "Kafka batches wait for room")
+        self.connection = connection
+        self.ahead_max_ms = ahead_max_ms
+        self.offset = -1
+        self._is_done = False
+        self._error: Exception | None = None
+        self._callbacks: list[Callable[[Any], object]] = []
+
+    def finish(self, error: Exception | None = None) -> None:
+        self._is_done, self._error = True, error
+        callbacks, self._callbacks = self._callbacks, []
+        for told in callbacks:
+            told(self)
+
+    def done(self) -> bool:
+        return self._is_done
+
+    def result(self) -> int:
+        if self._error is not None:
+            raise self._error
+        return self.offset
+
+    def add_done_callback(self, told: Callable[[Any], object], /) -> None:
+        if self._is_done:
+            told(self)
         else:
-            self._take(sent)
-        return done
+            self._callbacks.append(told)
 
-    async def _write_waiting(self) -> None:
-        while self._waiting:
-            await self._leader.wait_for_room(_cost_of(self._waiting[0]))
-            self._take(self._waiting.popleft())
+    def __await__(self) -> Generator[Any, None, int]:
+        done = asyncio.Event()
+        self.add_done_callback(lambda _: done.set())
+        yield from done.wait().__await__()
+        return self.result()
 
-    def _spawn(self, work: object, name: str) -> None:
-        self._tasks.spawn(work, f"{self._leader.name}: {name}")  # type: ignore[arg-type]
+
+class BatchAppender:
+    """Validates and appends record batches in arrival order, for one leader on one event loop.
+
+    The batches that arrive in one turn of the event loop are gathered, and then written together
+    with one reading of the clocks. A batch that the log has no room for waits here, and so do all
+    batches after it. Nothing is awaited between validating a batch and writing it, so the
+    validation cannot go stale [C5].
+    """
+
+    def __init__(self, leader: PchannelLeader) -> None:
+        self._leader = leader
+        self._loop = asyncio.get_running_loop()
+        self._gathered: deque[_Sent] = deque()
+        self._is_waiting = False  # for room, after which a task writes what is gathered
+        self._full_since_ms: float | None = None
+        self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
+        self._tasks = TaskSet(leader.runtime)
+
+    def put(self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int) -> _Sent:
+        """Append a batch after all earlier ones. Its outcome is the base offset, or Refused."""
+        if not self._gathered:
+            self._loop.call_soon(self.write_gathered)
+        sent = _Sent(vcid, batch, connection, ahead_max_ms)
+        self._gathered.append(sent)
+        return sent
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the log is so far behind that callers should keep their batches for now."""
+        return self._leader.rate.mode is Mode.REJECT and self._leader.refusal is None
+
+    def write_gathered(self) -> None:
+        """Write the gathered batches, as far as the log has room for them."""
+        leader, gathered = self._leader, self._gathered
+        if self._is_waiting or not gathered:
+            return
+        now, wall_us = leader.sequencer.read_clock(), leader.runtime.now_us()
+        while gathered:
+            sent = gathered[0]
+            cost = sent.records.size_bytes + ENTRY_OVERHEAD_BYTES + self._spared_bytes
+            if not leader.has_room(cost, now):
+                self._write_after(partial(leader.wait_for_room, cost))
+                return
+            try:
+                if not self._take(sent, now, wall_us):
+                    self._write_after(partial(leader.runtime.sleep_ms, LATER_MS))
+                    return
+            except Exception as bug:  # noqa: BLE001  it closes only the connection of this batch
+                sent.finish(bug)
+            gathered.popleft()
+
+    def _write_after(self, wait: Callable[[], Awaitable[None]]) -> None:
+        async def write() -> None:
+            await wait()
+            self._is_waiting = False
+            self.write_gathered()
+
+        self._is_waiting = True
+        self._spawn(write(), "Kafka batches wait for room")
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        self._tasks.spawn(work, f"{self._leader.name}: {name}")
 
     # --- steps that never await ---
 
-    def _take(self, sent: _Sent) -> None:
-        """Validate a batch, then write it, answer it as a duplicate, or refuse it."""
+    def _take(self, sent: _Sent, now: ClockReading, wall_us: int) -> bool:
+        """Validate a batch, then write it, answer it as a duplicate, or refuse it.
+
+        Return False if none of these was done, because the batch has to wait for space.
+        """
         leader, sequencer = self._leader, self._leader.sequencer
         if leader.refusal is not None:
             self._refuse(sent, leader.refusal)
-            return
+            return True
         judged = validate_records(
             sequencer.fold,
             sent.vcid,
             sent.records,
-            tick=sequencer.next_tick,
+            tick=sequencer.ticks.first(now.clock_us),
             pressure=leader.context.quotas.pressure(
-                sequencer.fold, sent.vcid, leader.pressure, rate=False
+                sequencer.fold, sent.vcid, _NO_PRESSURE, rate=False
             ),
             held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
             ahead_max_ms=sent.ahead_max_ms,
-            wall_us=leader.runtime.now_us(),
+            wall_us=wall_us,
         )
-        match judged:
-            case Again(offset=offset):
-                leader.counts.repeat()
-                sequencer.after_all(
-                    lambda refusal: self._answer(sent, refusal, offset), is_repeat=True
-                )
-            case Refuse():
-                leader.counts.refused(judged.refusal)
-                self._hold_back(sent, judged.refusal)
-                self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
-            case Records():
-                self._write(sent)
+        if isinstance(judged, Records):
+            return self._write(sent, now)
+        if isinstance(judged, Again):
+            leader.counts.repeat()
+            sent.offset = judged.offset
+            sequencer.after_all(partial(self._answer, sent, None), is_repeat=True)
+        else:
+            leader.counts.refused(judged.refusal)
+            self._hold_back(sent, judged.refusal)
+            self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
+        return True
 
-    def _write(self, sent: _Sent) -> None:
+    def _write(self, sent: _Sent, now: ClockReading) -> bool:
         leader, sequencer = self._leader, self._leader.sequencer
-        meta: BatchMeta | None = None
-        sent_ms = leader.runtime.monotonic_ms()
-
-        def answer(refusal: Refusal | None) -> None:
-            assert meta is not None
-            if refusal is None:
-                leader.counts.ack(sent.records.size_bytes, leader.runtime.monotonic_ms() - sent_ms)
-            self._answer(sent, refusal, meta.column.offset)
-
+        answer = partial(self._answer, sent, now)
         try:
             meta = sequencer.write_control(
-                sent.records, vcid=sent.vcid, payload=sent.batch.data, answer=answer
+                sent.records, vcid=sent.vcid, payload=sent.data, answer=answer, now=now
             )
         except WoodpeckerError as error:
-            # The log had no room after all.
             if isinstance(error, NotWritten) and sequencer.ended is None:
+                if self._may_wait_for_space(now.monotonic_us / 1000):
+                    return False
                 refusal = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
             elif isinstance(error, InvalidRequest):
                 refusal = Refusal(kind=ErrorCode.INVALID, message=str(error))
             else:
                 refusal = refusal_of(error)
             self._refuse(sent, refusal)
-            return
-        sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
-        self._leader.context.quotas.wrote(
-            self._leader.name, sequencer.fold, sent.vcid, len(sent.batch.data)
-        )
+            return True
+        sent.offset, self._full_since_ms = meta.column.offset, None
+        if sent.connection.refused:
+            sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
+        leader.context.quotas.wrote(leader.name, sequencer.fold, sent.vcid, len(sent.data))
+        return True
+
+    def _may_wait_for_space(self, now_ms: float) -> bool:
+        if self._full_since_ms is None:
+            self._full_since_ms = now_ms
+        return now_ms < self._full_since_ms + FULL_WAIT_MS
 
     # --- outcomes ---
 
-    def _answer(self, sent: _Sent, refusal: Refusal | None, offset: int) -> None:
+    def _answer(self, sent: _Sent, written: ClockReading | None, refusal: Refusal | None) -> None:
+        """Give a batch its outcome. ``written`` is None for a duplicate."""
         if refusal is not None:
             self._refuse(sent, refusal)
-        elif not sent.done.done():
-            sent.done.set_result(offset)
+            return
+        if written is not None:
+            took_us = self._leader.sequencer.settled_us - written.monotonic_us
+            self._leader.counts.ack(sent.records.size_bytes, took_us / 1000)
+        sent.finish()
 
     async def _refuse_when_sure(self, sent: _Sent, refuse: Refuse) -> None:
         """Refuse a batch once the writes that the refusal rests on are durable [C6].
@@ -174,10 +249,7 @@ class BatchAppender:
 
     def _refuse(self, sent: _Sent, refusal: Refusal) -> None:
         self._hold_back(sent, refusal)
-        if not sent.done.done():
-            sent.done.set_exception(refused(refusal))
-            # Mark the exception as retrieved, because the client may have disconnected.
-            sent.done.exception()
+        sent.finish(refused(refusal))
 
     def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
         """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
@@ -187,7 +259,3 @@ class BatchAppender:
         key = sent.vcid, records.producer
         if key not in held or held[key][0] < records.epoch:
             held[key] = records.epoch, records.sequence
-
-
-def _cost_of(sent: _Sent) -> int:
-    return sent.records.size_bytes + ENTRY_OVERHEAD_BYTES

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import repeat
 from typing import TypeVar
@@ -19,6 +18,7 @@ from woodpecker.kafka.ports import (
     Connection,
     Fetched,
     NewBatch,
+    Outcome,
     Refused,
     StoredBatch,
     TimedOffset,
@@ -74,14 +74,21 @@ class LedPartition:
         """The high watermark, without a proof of ownership."""
         return self._view.end
 
-    def produce(self, batch: NewBatch, connection: Connection) -> asyncio.Future[int]:
-        """Append a batch. The future resolves to its base offset once it is durable."""
+    def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
+        """Append a batch. The outcome is its base offset, once it is durable."""
         # An append time is this node's own, but its wall clock may be ahead of its ticks.
         ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
         return self._appender.put(self.vcid, batch, connection, ahead_max_ms)
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the log is so far behind that no more batches should be produced for now."""
+        return self._appender.is_stalled
+
     def throttle_ms(self) -> int:
         """Return how long the next batch must wait because of quotas."""
+        # A batch is charged to its quotas only when it is written.
+        self._appender.write_gathered()
         return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:

@@ -238,16 +238,14 @@ class BatchMeta(Struct, frozen=True, kw_only=True):
     def size_bytes(self) -> int:
         """The size of its messages. A broadcast counts as 0."""
         body = self.column.body
-        return body.size_bytes if isinstance(body, Data | Records) else 0
+        return body.size_bytes if isinstance(body, (Data, Records)) else 0
 
     @property
     def messages(self) -> int:
         """The number of its messages, whether delivered at once or with their transaction."""
-        match self.column.body:
-            case Data(hollow=hollow):
-                return 0 if hollow else self.count
-            case Broadcast():
-                return self.count
-            case Records(count=count):
-                return count
-        return 0
+        body = self.column.body
+        if isinstance(body, Records):
+            return body.count
+        if isinstance(body, Data):
+            return 0 if body.hollow else self.count
+        return self.count if isinstance(body, Broadcast) else 0

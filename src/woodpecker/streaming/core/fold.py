@@ -84,17 +84,16 @@ class Fold:
         if column.offset >= 0:
             self.offsets.advance(meta)
         # Messages come first, because nearly all batches hold messages.
-        match body:
-            case Data():
-                self.sessions.touch(meta, body, self.limits)
-                total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
-                self.sessions.add_result(meta, body, total)
-            case kinds.Records():
-                self.kafka_sessions.add_batch(meta, body, self.limits)
-            case kinds.Commit() | kinds.Rebalance() | kinds.Forget():
-                self.groups.apply(body, meta.tick)
-            case _:
-                self._apply_control(meta, body, vcid)
+        if isinstance(body, Data):
+            self.sessions.touch(meta, body, self.limits)
+            total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
+            self.sessions.add_result(meta, body, total)
+        elif isinstance(body, kinds.Records):
+            self.kafka_sessions.add_batch(meta, body, self.limits)
+        elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
+            self.groups.apply(body, meta.tick)
+        else:
+            self._apply_control(meta, body, vcid)
         if self.counted_from >= 0 and meta.size_bytes and (channel := self.vchannels.get(vcid)):
             self.kept.add_batch(meta, channel.retention_age_s)
         self.next_seq, self.last_tick, self.limit = meta.end, meta.last_tick, column.limit

@@ -63,16 +63,16 @@ class KafkaSession(Struct, frozen=True, kw_only=True):
 
 def delivered(body: Body, entries: int) -> int:
     """Return how many messages a batch of ``entries`` entries delivers at its own position."""
-    match body:
-        case Data(txn=txn, hollow=hollow) if txn < 0:
-            return 0 if hollow else entries
-        case Data(commit=True):
-            return min(1, body.entries) if body.join else body.entries
-        case Records(count=count):
-            return count
-        case Broadcast():
-            return entries
-    return 0
+    # This runs several times for each batch, and class patterns would take thrice as long.
+    if isinstance(body, Records):
+        return body.count
+    if not isinstance(body, Data):
+        return entries if isinstance(body, Broadcast) else 0
+    if body.txn < 0:
+        return 0 if body.hollow else entries
+    if not body.commit:
+        return 0
+    return min(1, body.entries) if body.join else body.entries
 
 
 def counted(before: Offsets, meta: BatchMeta, count: int) -> Offsets:
@@ -94,6 +94,11 @@ def session_after(session: KafkaSession | None, meta: BatchMeta, records: Record
         return KafkaSession(epoch=records.epoch, last_tick=meta.tick, results=(written,))
     results = (*session.results, written)[-KEPT_BATCHES:]
     return structs.replace(session, last_tick=meta.tick, results=results)
+
+
+def comes_after(sequence: int, other: int) -> bool:
+    """Return whether ``sequence`` is the later of two sequence numbers, which wrap around."""
+    return 0 < (sequence - other) % SEQUENCES < SEQUENCES // 2
 
 
 def follows(session: KafkaSession | None, records: Records) -> bool:

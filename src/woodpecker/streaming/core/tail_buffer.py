@@ -56,11 +56,11 @@ class TailBuffer(Generic[Content]):
         self._lost = 0  # batches were evicted below this number
         self._ephemerals: deque[int] = deque()  # the slot numbers of the ephemerals still held
 
-    def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> None:
-        """Add the next acknowledged batch."""
+    def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> Slot[Content]:
+        """Add the next acknowledged batch and return its slot."""
         assert meta.seq == self.next, f"batch {meta.seq} where {self.next} must follow"
         self.next = meta.end
-        self._add(content, size_bytes, meta, meta.column.vcid, meta.tick)
+        return self._add(content, size_bytes, meta, meta.column.vcid, meta.tick)
 
     def append_ephemeral(
         self, vcid: int, tick: int, content: Content, size_bytes: int, *, most_bytes: int
@@ -69,7 +69,7 @@ class TailBuffer(Generic[Content]):
 
         Returns: how many were dropped.
         """
-        self._ephemerals.append(self._add(content, size_bytes, None, vcid, tick))
+        self._ephemerals.append(self._add(content, size_bytes, None, vcid, tick).number)
         self.ephemeral_bytes += size_bytes
         dropped = 0
         while self.ephemeral_bytes > most_bytes:
@@ -134,21 +134,19 @@ class TailBuffer(Generic[Content]):
 
     def _add(
         self, content: Content, size_bytes: int, meta: BatchMeta | None, vcid: int, tick: int
-    ) -> int:
-        number = self._base + len(self._slots)
-        self.size_bytes += size_bytes
-        self._slots.append(
-            Slot(
-                number=number,
-                end=self.next,
-                content=content,
-                size_bytes=size_bytes,
-                meta=meta,
-                vcid=vcid,
-                tick=tick,
-            )
+    ) -> Slot[Content]:
+        slot = Slot(
+            number=self._base + len(self._slots),
+            end=self.next,
+            content=content,
+            size_bytes=size_bytes,
+            meta=meta,
+            vcid=vcid,
+            tick=tick,
         )
-        return number
+        self.size_bytes += size_bytes
+        self._slots.append(slot)
+        return slot
 
 
 def _end_of(slot: Slot[Content]) -> int:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from woodpecker import Log, LogWriter
+from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.errors import NotWritten, OutOfRange, WoodpeckerError
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
@@ -38,7 +39,7 @@ from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
-from woodpecker.streaming.node.sequencer import Sequencer, moved
+from woodpecker.streaming.node.sequencer import ClockReading, Sequencer, moved
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
@@ -121,7 +122,7 @@ class PchannelLeader:
         self.context = context
         self.ended = asyncio.Event()
         self.sequencer = Sequencer(
-            writer,
+            BatchQueue(writer),
             runtime,
             fold,
             Ticks(last=start - 1, limit=fold.limit, acked=start - 1),
@@ -271,12 +272,12 @@ class PchannelLeader:
         """The backpressure on one channel, including its quotas."""
         return self.context.quotas.pressure(self.sequencer.fold, vcid, self.pressure)
 
-    def has_room(self, size_bytes: int) -> bool:
+    def has_room(self, size_bytes: int, now: ClockReading) -> bool:
         """Whether ``wait_for_room`` would return at once."""
         sequencer = self.sequencer
         queued = sequencer.queued_bytes
         is_full = bool(queued) and queued + size_bytes > self.settings.queue_bytes
-        return sequencer.ended is not None or not (sequencer.wait_ms > 0 or is_full)
+        return sequencer.ended is not None or not (is_full or sequencer.ticks.wait_us(now.clock_us))
 
     async def wait_for_room(self, size_bytes: int) -> None:
         """Wait until the tick clock has caught up and the queue has room for ``size_bytes``.
@@ -411,18 +412,19 @@ class PchannelLeader:
         self.written_bytes += piece.size_bytes
         self.counts.written(piece.meta.messages)
         self.index.add(piece.meta, piece.size_bytes)
-        match piece.meta.column.body:
-            case Data() as data:
-                self._steps = self._first_steps  # no longer idle
-                if data.commit:
-                    self.counts.add(Counter.STREAM_TXN_COMMITTED)
-                elif data.abort:
-                    self.counts.add(Counter.STREAM_TXN_ABORTED, reason="producer")
-            case AbortTxn():
-                self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
+        body = piece.meta.column.body
+        if isinstance(body, Data):
+            self._steps = self._first_steps  # no longer idle
+            if body.commit:
+                self.counts.add(Counter.STREAM_TXN_COMMITTED)
+            elif body.abort:
+                self.counts.add(Counter.STREAM_TXN_ABORTED, reason="producer")
+        elif isinstance(body, AbortTxn):
+            self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
         self.listeners.show(self.tail.append(piece))
 
     def _settled(self) -> None:
+        self.tail.report()
         self._room.set()
 
     def _on_end(self, cause: WoodpeckerError) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from woodpecker import LogWriter
+from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
@@ -29,6 +29,13 @@ COLUMN_MAX_BYTES = 64 << 10  # the most metadata that the log stores with a batc
 NOTHING = Messages(payloads=[b""])  # the single entry of a batch without messages
 
 
+class ClockReading(Struct, frozen=True):
+    """One reading of the monotonic clock and the tick clock. It is valid until the next await."""
+
+    monotonic_us: int
+    clock_us: int
+
+
 class _Waiting(Struct, kw_only=True, eq=False):
     """An unacknowledged batch, or a response queued behind one (then ``future`` is None)."""
 
@@ -44,7 +51,8 @@ class Sequencer:
     """Assigns seq and tick to each batch and queues it for the log.
 
     A batch is applied to the fold and handed to the writer in one step. The fold comes first, so
-    that a batch which the fold rejects never reaches the log.
+    that a batch which the fold rejects never reaches the log. The batches of one block share one
+    item in the writer's queue and one future, and are answered together.
 
     Responses leave in log order [C6]. A written batch is answered when it is acknowledged. Anything
     that is not written (a refusal, a duplicate, an ephemeral message) is answered when all earlier
@@ -62,7 +70,7 @@ class Sequencer:
 
     def __init__(
         self,
-        writer: LogWriter,
+        writer: BatchQueue,
         runtime: Runtime,
         fold: Fold,
         ticks: Ticks,
@@ -78,6 +86,7 @@ class Sequencer:
         self.queued_bytes = 0
         self._runtime = runtime
         self.proven_us = self.monotonic_us  # when this leader was last known to own the log
+        self.settled_us = self.proven_us  # when the writer last reported the outcome of a block
         self.ended: WoodpeckerError | None = None
         # Why the log had no room for the newest batch; empty if it accepted the batch.
         self.refused = ""
@@ -105,6 +114,11 @@ class Sequencer:
     def clock_us(self) -> int:
         """The clock that ticks come from."""
         return self._clock.ticking.read(self.monotonic_us)
+
+    def read_clock(self) -> ClockReading:
+        """Read the clocks once, for any number of batches that are sequenced without an await."""
+        monotonic_us = self.monotonic_us
+        return ClockReading(monotonic_us, self._clock.ticking.read(monotonic_us))
 
     @property
     def age_clock_us(self) -> int:
@@ -167,34 +181,33 @@ class Sequencer:
 
     def write(
         self, admit: Admit, messages: Messages, size_bytes: int, answer: Answer,
-        headers: Sequence[Properties] | None = None,
+        headers: Sequence[Properties] | None, now: ClockReading,
     ) -> BatchMeta:  # fmt: skip
         """Sequence an admitted batch.
 
         Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended.
         """
-        clock_us = self.clock_us
-        tick = self.ticks.first(clock_us)
-        limit = self._limit(tick + admit.count - 1, clock_us)
+        tick = self.ticks.first(now.clock_us)
+        limit = self._limit(tick + admit.count - 1, now.clock_us)
         meta = data_meta(self.fold, admit, tick=tick, limit=limit)
-        return self._submit(meta, messages or NOTHING, size_bytes, answer, headers)
+        return self._submit(meta, messages or NOTHING, size_bytes, answer, headers, now)
 
     def write_control(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
-        term: int = 0, step_us: int = 0,
+        term: int = 0, step_us: int = 0, now: ClockReading | None = None,
     ) -> BatchMeta:  # fmt: skip
         """Sequence a control batch of one entry. Raises: the same errors as ``write``."""
-        clock_us = self.clock_us
-        tick = self.ticks.first(clock_us)
+        now = now or self.read_clock()
+        tick = self.ticks.first(now.clock_us)
         if isinstance(body, Close):
             # The limit can be exact, because no unpersisted tick is handed out after Close.
             limit = tick + 1
         else:
-            limit = self._limit(tick, clock_us, step_us)
+            limit = self._limit(tick, now.clock_us, step_us)
         meta = meta_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
         type_ = type_of(meta)
         messages = Messages(payloads=[payload], types=[type_] if type_ else ())
-        return self._submit(meta, messages, len(payload), answer, None)
+        return self._submit(meta, messages, len(payload), answer, None, now)
 
     def after_all(
         self, answer: Answer, *, tick: int | None = None, is_repeat: bool = False
@@ -250,6 +263,7 @@ class Sequencer:
         size_bytes: int,
         answer: Answer | None,
         headers: Sequence[Properties] | None,
+        now: ClockReading,
     ) -> BatchMeta:
         if self.ended is not None:
             raise self.ended
@@ -269,31 +283,28 @@ class Sequencer:
         size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
         # Apply first: a batch that the fold rejects must never reach the log.
         self.fold.apply(meta)
+        ticks = range(meta.tick, meta.tick + meta.count)
         try:
-            future = self._writer.submit_many(
-                messages.payloads,
-                headers=headers,
-                timestamps_us=range(meta.tick, meta.last_tick + 1),
-                column=column,
-            )
+            future = self._writer.submit(messages.payloads, headers, ticks, column)
         except WoodpeckerError as error:
             self._lost = meta
             # The fold already contains the batch, so the sequencer cannot continue.
             self.end(error)
             raise
+        if not self._batches or self._batches[-1].future is not future:
+            future.add_done_callback(self._answered)
         waiting = _Waiting(
             answer=answer,
             future=future,
             piece=LogBatch(meta, size_bytes, messages),
-            sent_us=self.monotonic_us,
+            sent_us=now.monotonic_us,
             tick=meta.tick,
         )
         self._waiting.append(waiting)
         self._batches.append(waiting)
         self.queued_bytes += size_bytes
         is_close = isinstance(meta.column.body, Close)
-        self.ticks = self.ticks.sequenced(meta.last_tick, meta.column.limit, is_close=is_close)
-        future.add_done_callback(self._answered)
+        self.ticks = self.ticks.sequenced(ticks[-1], meta.column.limit, is_close=is_close)
         return meta
 
     def _answered(self, _: asyncio.Future[Any]) -> None:
@@ -306,18 +317,21 @@ class Sequencer:
 
     def _settle(self) -> None:
         """Give all responses that are due, in order."""
-        while self._waiting and self._is_due(self._waiting[0]):
-            waiting = self._waiting.popleft()
-            refusal = self._outcome(waiting)
+        self.settled_us = self.monotonic_us
+        future, error = None, None
+        while self._waiting:
+            waiting = self._waiting[0]
+            if waiting.future is not None and waiting.future is not future:
+                if not waiting.future.done():
+                    break
+                future, error = waiting.future, _error_of(waiting.future)
+            self._waiting.popleft()
+            refusal = self._outcome(waiting, error)
             if waiting.answer is not None:
                 waiting.answer(refusal)
         self._on_settled()
 
-    @staticmethod
-    def _is_due(waiting: _Waiting) -> bool:
-        return waiting.future is None or waiting.future.done()
-
-    def _outcome(self, waiting: _Waiting) -> Refusal | None:
+    def _outcome(self, waiting: _Waiting, error: WoodpeckerError | None) -> Refusal | None:
         if waiting.future is None:
             if self.ended is None:
                 self.ticks = self.ticks.acknowledged(waiting.tick)
@@ -327,7 +341,6 @@ class Sequencer:
         assert piece is not None
         self._batches.popleft()
         self.queued_bytes -= piece.size_bytes
-        error = _error_of(waiting.future)
         if error is not None:
             if self._lost is None or piece.meta.seq < self._lost.seq:
                 self._lost = piece.meta

@@ -27,7 +27,7 @@ class Writer:
     def reserve(self, size_bytes: int) -> int:
         return self.next_seq
 
-    def submit_many(self, entries: Any, **columns: Any) -> asyncio.Future[Any]:
+    def submit(self, entries: Any, *columns: Any) -> asyncio.Future[Any]:
         if self.refuses is not None:
             raise self.refuses
         self.next_seq += len(entries)

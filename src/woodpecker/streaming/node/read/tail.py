@@ -57,11 +57,16 @@ class TailBudget:
         self._holders[self._made] = holder
         return self._made
 
-    def grew(self, by_bytes: int) -> None:
-        """Account for added bytes. Over the limit, evict from the largest holders first."""
-        self.size_bytes += by_bytes
+    def report(self) -> None:
+        """Set the gauge to the current size."""
         if self.observer is not SILENT:
             self.observer.gauge(Gauge.STREAM_BUFFER_BYTES, self.size_bytes)
+
+    def grew(self, by_bytes: int, *, is_reported: bool = True) -> None:
+        """Account for added bytes. Over the limit, evict from the largest holders first."""
+        self.size_bytes += by_bytes
+        if is_reported:
+            self.report()
         if self.size_bytes <= self.limit_bytes:
             return
         excess = self.size_bytes - self.limit_bytes + self.limit_bytes // EVICT_SHARE
@@ -103,12 +108,15 @@ class Tail:
         return self._buffer.size_bytes
 
     def append(self, piece: LogBatch) -> Slot[Content]:
-        """Append the next acknowledged batch and return its slot."""
-        self._buffer.append(piece.meta, piece, piece.size_bytes)
-        slot = self._newest()
-        assert slot is not None
-        self._budget.grew(piece.size_bytes)
+        """Append the next acknowledged batch and return its slot. Call ``report`` afterwards."""
+        slot = self._buffer.append(piece.meta, piece, piece.size_bytes)
+        self._next = slot.number + 1
+        self._budget.grew(piece.size_bytes, is_reported=False)
         return slot
+
+    def report(self) -> None:
+        """Update the gauge of the budget, once for all the batches that were appended."""
+        self._budget.report()
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:
         """Append ephemeral messages and return their slot, or None if they are too large."""

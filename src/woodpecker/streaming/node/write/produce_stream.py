@@ -31,7 +31,7 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.read.outgoing_batches import cost_of
-from woodpecker.streaming.node.sequencer import Answer, Sequencer, moved, refusal_of
+from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, problem_of
 from woodpecker.streaming.ports import Stream
 
@@ -131,9 +131,11 @@ class Production:
                     await self._channel_authorizer.look_up(
                         self._leader.context.records, fold, frame.vcid
                     )
-                cost = cost_of(frame.messages)
-                await self._leader.wait_for_room(cost)
-                self._batch(frame, cost)
+                cost, now = cost_of(frame.messages), self._leader.sequencer.read_clock()
+                if not self._leader.has_room(cost, now):
+                    await self._leader.wait_for_room(cost)
+                    now = self._leader.sequencer.read_clock()
+                self._batch(frame, cost, now)
             else:
                 self._take(frame)
             if self._is_closing:
@@ -217,7 +219,7 @@ class Production:
 
     # --- batches ---
 
-    def _batch(self, batch: frames.Batch, cost: int) -> None:
+    def _batch(self, batch: frames.Batch, cost: int, now: ClockReading) -> None:
         """Validate, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
         leader, messages = self._leader, batch.messages
         size = cost - ENTRY_OVERHEAD_BYTES * len(messages)
@@ -249,7 +251,7 @@ class Production:
         judged = judge(
             sequencer.fold,
             asked,
-            tick=sequencer.next_tick,
+            tick=sequencer.ticks.first(now.clock_us),
             pressure=leader.pressure_on(batch.vcid),
             settings=leader.settings,
         )
@@ -263,23 +265,24 @@ class Production:
             case _ if malformed is not None:
                 self._refuse(batch.session, batch.sequence, malformed, cost)
             case Admit():
-                self._write(batch, judged, size, cost)
+                self._write(batch, judged, size, cost, now)
             case Refuse():
                 leader.counts.refused(judged.refusal)
                 self._refuse_if_owner(batch.session, batch.sequence, judged, cost)
 
-    def _write(self, batch: frames.Batch, admit: Admit, size: int, cost: int) -> None:
+    def _write(
+        self, batch: frames.Batch, admit: Admit, size: int, cost: int, now: ClockReading
+    ) -> None:
         leader, data = self._leader, admit.data
-        sent_ms = leader.runtime.monotonic_ms()
 
         def say() -> frames.Ack:
-            leader.counts.ack(size, leader.runtime.monotonic_ms() - sent_ms)
+            leader.counts.ack(size, (leader.sequencer.settled_us - now.monotonic_us) / 1000)
             return ack
 
         answer = self._reply(batch.session, batch.sequence, cost, say)
         try:
             headers = headers_of(batch.messages, data.type)
-            meta = leader.sequencer.write(admit, batch.messages, size, answer, headers)
+            meta = leader.sequencer.write(admit, batch.messages, size, answer, headers, now)
             leader.context.quotas.wrote(leader.name, leader.sequencer.fold, batch.vcid, size)
         except WoodpeckerError as error:
             refusal = _refusal_of(error, leader.sequencer)

@@ -51,9 +51,9 @@ def stream_acks_when_sequenced() -> Patches:
     submit = Sequencer._submit
 
     def hasty(
-        self: Any, meta: BatchMeta, messages: Any, size_bytes: int, answer: Any, headers: Any
+        self: Any, meta: BatchMeta, messages: Any, size_bytes: int, answer: Any, *more: Any
     ) -> BatchMeta:
-        done = submit(self, meta, messages, size_bytes, None, headers)
+        done = submit(self, meta, messages, size_bytes, None, *more)
         if answer is not None:
             asyncio.get_running_loop().call_soon(answer, None)
         return done

@@ -1,0 +1,95 @@
+"""A log that cannot take batches for a while slows Kafka producers down, and keeps their order."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, batch, produce_request
+
+from woodpecker.errors import Overloaded
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.segments.object.writer import ObjectSegmentWriter
+from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.testing.virtual import on_virtual_time
+
+VALUES = [b"%d" % number for number in range(24)]
+
+
+def stall_the_bucket(monkeypatch, seconds):
+    loop, create = asyncio.get_running_loop(), MemoryObjectStore.create
+    until = loop.time() + seconds
+
+    async def stalled(self, key, data):
+        await asyncio.sleep(max(0, until - loop.time()))
+        return await create(self, key, data)
+
+    monkeypatch.setattr(MemoryObjectStore, "create", stalled)
+
+
+def fill_the_disks(monkeypatch, seconds):
+    loop = asyncio.get_running_loop()
+    until = loop.time() + seconds
+
+    def reserve(*_):
+        if loop.time() < until:
+            raise Overloaded("the disks are full")
+
+    monkeypatch.setattr(ObjectSegmentWriter, "reserve", reserve)
+
+
+async def a_producer(service):
+    client = service.connect()
+    await client.create("t")
+    await client.produce("t", batch(b"first"))
+    return client
+
+
+async def next_result(client):
+    return (await client.answer(ProduceRequest)).responses[0].partition_responses[0]
+
+
+@pytest.mark.parametrize("acks", [-1, 0])
+@pytest.mark.parametrize(("trouble", "seconds"), [(stall_the_bucket, 9), (fill_the_disks, 3)])
+@on_virtual_time
+async def test_every_batch_is_written_in_order(monkeypatch, trouble, seconds, acks):
+    async with a_service() as service:
+        client = await a_producer(service)
+        trouble(monkeypatch, seconds)
+        for value in VALUES:
+            client.send(produce_request("t", batch(value), acks=acks))
+            await asyncio.sleep(0.5)
+        assert (await service.values("t"))[1:] == VALUES
+        assert not client.is_closed
+        results = [await next_result(client) for _ in VALUES if acks]
+        assert [one.base_offset for one in results] == list(range(1, len(results) + 1))
+
+
+@on_virtual_time
+async def test_a_client_that_gives_up_on_a_stalled_log_leaves_only_its_acks_0_batches(monkeypatch):
+    async with a_service() as service:
+        client, other = await a_producer(service), service.connect()
+        stall_the_bucket(monkeypatch, 9)
+        client.send(produce_request("t", batch(b"in flight")))
+        await asyncio.sleep(7)
+        other.send(produce_request("t", batch(b"will be sent again")))
+        other.send(produce_request("t", batch(b"unacknowledged"), acks=0))
+        await asyncio.sleep(1)
+        other.close()
+        await asyncio.sleep(5)
+        assert await service.values("t") == [b"first", b"in flight", b"unacknowledged"]
+
+
+@on_virtual_time
+async def test_disks_that_stay_full_are_reported_and_writing_resumes_afterwards(monkeypatch):
+    async with a_service() as service:
+        client = await a_producer(service)
+        fill_the_disks(monkeypatch, 60)
+        async with asyncio.timeout(10):
+            for _ in range(3):
+                result = await client.produce("t", batch(b"refused"))
+                assert result.error_code == Error.LEADER_NOT_AVAILABLE
+                assert "the disks are full" in result.error_message
+        await asyncio.sleep(60)
+        assert (await client.produce("t", batch(b"second"))).base_offset == 1
