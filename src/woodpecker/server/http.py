@@ -273,6 +273,9 @@ class _Handler(BaseHTTPRequestHandler):
             ):
                 self.close_connection = True  # a body nobody reads must not be taken for a request
             self._send(self._page(self._path), with_body=with_body)
+        elif (refusal := self._refusal_of_body()) is not None:
+            self._refuse(refusal, with_body=with_body)
+            return
         else:
             request = self._request()
             self.server.begin(self.connection)
@@ -284,19 +287,37 @@ class _Handler(BaseHTTPRequestHandler):
                 )
         self.server.end(self.connection)
 
-    def _request(self) -> Request:
-        """With its body; of one that is too large or has no length, nothing is read."""
+    def _refusal_of_body(self) -> Page | None:
         length = self.headers.get("Content-Length", "0")
-        is_read = length.isascii() and length.isdigit() and int(length) <= BODY_MAX_BYTES
-        if not is_read or "Transfer-Encoding" in self.headers:
-            is_read = False
+        if not (length.isascii() and length.isdigit() and len(length) < 20):
+            return Page(status=400, body=b"Content-Length is not a number\n")
+        if int(length) > BODY_MAX_BYTES:
+            text = f"the request's body has {length} bytes; at most {BODY_MAX_BYTES} are accepted\n"
+            return Page(status=413, body=text.encode())
+        return None
+
+    def _refuse(self, refusal: Page, *, with_body: bool) -> None:
+        """Answer, then discard what still arrives until the request's time is up.
+
+        Most clients send the whole body before they read, and would only see a broken pipe.
+        """
+        self.close_connection = True
+        self._send(refusal, with_body=with_body)
+        self.connection.shutdown(socket.SHUT_WR)
+        while self.connection.recv(BODY_MAX_BYTES):
+            pass
+
+    def _request(self) -> Request:
+        """Read the request's body, unless it has no stated length."""
+        is_read = "Transfer-Encoding" not in self.headers
+        if not is_read:
             self.close_connection = True
         return Request(
             method=self.command,
             path=self._path,
             query=self.path.partition("?")[2],
             headers={name.lower(): value for name, value in self.headers.items()},
-            body=self.rfile.read(int(length)) if is_read else b"",
+            body=self.rfile.read(int(self.headers.get("Content-Length", "0"))) if is_read else b"",
         )
 
     def _send(self, answer: Page | Stream, *, with_body: bool) -> None:

@@ -179,6 +179,29 @@ async def test_a_body_is_not_taken_for_a_second_request(server: HttpServer) -> N
     assert received.count(b"HTTP/1.1 ") == 1
 
 
+async def test_a_body_that_is_too_large_gets_413() -> None:
+    class Site:
+        def answer(self, request: http.Request) -> Page:
+            return Page(body=b"%d" % len(request.body))
+
+    def post(size: int) -> tuple[int, bytes]:
+        try:
+            with urllib.request.urlopen(f"http://{server.address}/api", bytes(size), 10) as reply:
+                return reply.status, reply.read()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, error.read()
+
+    server = HttpServer(("127.0.0.1", 0), PAGES, Site())
+    try:
+        assert await asyncio.to_thread(post, 64 << 10) == (200, b"65536")
+        for size in ((64 << 10) + 1, 10 << 20):
+            status, text = await asyncio.to_thread(post, size)
+            assert (status, b"at most 65536" in text) == (413, True)
+    finally:
+        await server.close()
+
+
 async def test_a_taken_port_is_an_error_with_advice(server: HttpServer) -> None:
     with pytest.raises(Unavailable, match="choose another --http"):
         HttpServer(parse_address(server.address, "address"), PAGES)
