@@ -47,7 +47,8 @@ class StreamSettings:
     balance_interval_ms: int = 300_000  # between rounds of moves
     transaction_keep_alive_ms: int = 10_000  # 1 to 60 s
     transaction_max_age_ms: int = 15 * 60_000
-    transaction_max_bytes: int = 64 * MIB
+    # The largest message travels as a transaction, so its key and properties must fit as well.
+    transaction_max_bytes: int = 64 * MIB + (256 << 10)
     transaction_max_entries: int = 100_000
     transactions_open: int = 1024  # per pchannel
     transactions_per_session: int = 8

@@ -53,6 +53,13 @@ async def test_a_batch_of_16_mib():
 
 
 @on_virtual_time
+async def test_a_message_of_64_mib_with_the_largest_key_and_properties():
+    async with producing() as (_, producer):
+        properties = {f"{at:016}": "" for at in range(4096)}
+        assert await producer.send(bytes(64 * MIB), key=bytes(4096), properties=properties)
+
+
+@on_virtual_time
 async def test_a_ninth_open_transaction_is_refused():
     async with producing() as (channel, producer):
         async with AsyncExitStack() as stack:
