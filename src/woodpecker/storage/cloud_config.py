@@ -11,7 +11,6 @@ import ipaddress
 import json
 from collections.abc import Mapping
 from datetime import timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
 
@@ -19,6 +18,7 @@ from obstore.exceptions import BaseError
 from obstore.store import AzureStore, GCSStore, S3Store
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.pem import CERTIFICATE, read_pem
 from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
 from woodpecker.storage.cloud_profile import AwsProfile, read_location, read_profile
 from woodpecker.storage.url import StoreSettings
@@ -329,7 +329,7 @@ def _client_options(settings: StoreSettings, env: Mapping[str, str], endpoint: s
         "connect_timeout": timedelta(milliseconds=settings.connect_timeout_ms),
     }
     if settings.ca_file:
-        options["root_certificate"] = Path(settings.ca_file).read_bytes()
+        options["root_certificate"] = read_pem(settings.ca_file, "ca_file", CERTIFICATE)
     return options
 
 

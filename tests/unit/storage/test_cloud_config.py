@@ -139,7 +139,7 @@ def test_what_would_be_accepted_and_never_work_is_refused_at_once(url, text):
 
 
 def test_bad_files_and_settings_are_invalid_requests(tmp_path):
-    with pytest.raises(InvalidRequest, match="settings are refused"):
+    with pytest.raises(InvalidRequest, match=r"ca_file=.*none\.pem cannot be read"):
         config(f"s3://b?ca_file={tmp_path}/none.pem")
     (tmp_path / "not.json").write_text("no key")
     with pytest.raises(InvalidRequest, match="settings are refused"):

@@ -16,6 +16,7 @@ import typer
 from woodpecker.cli.common.prices import GetPrice, ListPrice, PutPrice
 from woodpecker.cli.common.session import Session
 from woodpecker.core.costs import RequestPrices
+from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -136,7 +137,7 @@ def metadata_for(ctx: typer.Context, *, nodes: int | None = None) -> str | None:
 def read_file(path: Path) -> str:
     """A report written before. Raises: InvalidRequest."""
     try:
-        return path.read_text()
+        return decode_text(path.read_bytes(), str(path))
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
 
