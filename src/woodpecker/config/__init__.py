@@ -12,21 +12,23 @@ import os
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, cast
 
-from woodpecker.core.amounts import whole_number
+from woodpecker.config import paths
+from woodpecker.config.table import PREFIX, SETTINGS, Setting, Value, bounds_text
+from woodpecker.core.amounts import other_forms, whole_number
 from woodpecker.core.manifest import Options
-from woodpecker.core.options import BOUNDS, Bound, make_options
+from woodpecker.core.options import BOUNDS, make_options
 from woodpecker.core.text import decode_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded, home_of
 from woodpecker.storage.url import nearest
-from woodpecker.streaming.core.bill import LONGEST_SPACING_MS
-from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 
-PREFIX, FILE_VARIABLE = "WOODPECKER_", "WOODPECKER_CONFIG"
+__all__ = ["SETTINGS", "Config", "Setting", "Value", "bounds_text", "load", "parse_option"]
+
+FILE_VARIABLE = "WOODPECKER_CONFIG"
 CHOICES = {"output": ("table", "json"), "streaming.console": ("read", "write")}
 TABLES = ("log", "logstore", "streaming")
 LONGEST_FILE_BYTES = 1 << 20
@@ -43,26 +45,8 @@ _OF_KUBERNETES = re.compile(
     r"WOODPECKER_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 )
 _OF_ONE_STORE = ("metadata", "buffer")  # these belong to the store named beside them
-
-Value = str | int | bool | None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Setting:
-    """One setting: what it is, and what it may be. With ``high`` it is a whole number."""
-
-    name: str
-    text: str
-    default: Value = None
-    unit: str = ""
-    bounds: str = ""
-    low: int = 0
-    high: int | None = None
-
-    @property
-    def variable(self) -> str:
-        """Its name in the environment."""
-        return PREFIX + self.name.upper().replace(".", "_")
+_LISTS = ("streaming.address", "streaming.kafka")
+_NAMES = ("zone", "logstore.node", "logstore.group", "streaming.node")  # which may be numbers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,182 +69,6 @@ def _xdg(environ: Mapping[str, str], variable: str, fallback: str) -> Path | Non
         return Path(given) / "woodpecker"
     home = home_of(environ)
     return None if home is None else home / fallback / "woodpecker"
-
-
-def _unit(name: str) -> str:
-    units = {"_bytes": "bytes", "_ms": "ms", "_s": "s"}
-    return next((unit for end, unit in units.items() if name.endswith(end)), "")
-
-
-def bounds_text(bound: Bound) -> str:
-    """What a log option may be, for people."""
-    numbers = f"{bound.low} .. {bound.high}" + (
-        f" in steps of {bound.step}" if bound.step > 1 else ""
-    )
-    text = "name,name" if bound.is_list else ", ".join(bound.choices) or numbers
-    return f"{text}, none" if bound.nullable else text
-
-
-_PLAIN = (
-    Setting(
-        name="store", text="URL of the store, a directory, or wp://host:port,host:port of its nodes"
-    ),
-    Setting(name="metadata", text="URL of another metadata store", bounds="etcd://..., file://..."),
-    Setting(name="buffer", text="directory for open segments of a bucket", bounds="file://..."),
-    Setting(name="read_only", text="never write", default=False, bounds="true, false"),
-    Setting(name="output", text="how results are printed", default="table", bounds="table, json"),
-    Setting(name="zone", text="zone of this machine: nodes of the same one are read first"),
-    Setting(name="secret_file", text="file with the secret that nodes and clients share"),
-    Setting(name="key_file", text="file with USER:KEY of a user of the streaming service"),
-    Setting(name="tls_ca", text="PEM file: who signs the nodes' certificates; turns TLS on"),
-    Setting(name="tls_cert", text="PEM file: certificate of this node or client"),
-    Setting(name="tls_key", text="PEM file: its private key"),
-)
-
-
-def _number(name: str, text: str, default: int | None, low: int, high: int) -> Setting:
-    return Setting(
-        name=name, text=text, default=default, unit=_unit(name), low=low, high=high,
-        bounds=f"{low} .. {high}" + ("" if default is not None else ", none"),
-    )  # fmt: skip
-
-
-_LOGSTORE = (
-    Setting(name="logstore.node", text="name of the node, for ever"),
-    Setting(name="logstore.dir", text="directory of its journal, on a local disk"),
-    Setting(
-        name="logstore.listen",
-        text="where it listens",
-        default="127.0.0.1:7100",
-        bounds="HOST:PORT",
-    ),
-    Setting(
-        name="logstore.advertise",
-        text="where others reach it (default: listen)",
-        bounds="HOST:PORT",
-    ),
-    Setting(name="logstore.http", text="where metrics and health are served", bounds="HOST:PORT"),
-    Setting(name="logstore.group", text="resource group: logs can be kept to one"),
-    _number(
-        "logstore.journal_file_bytes", "size of a journal file; the largest block is a little less",
-        256 << 20, 1 << 20, 4 << 30,
-    ),
-    _number(
-        "logstore.journal_max_bytes", "room for the journal: at least four files, none: the disk",
-        None, 4 << 20, 1 << 50,
-    ),
-    _number("logstore.keep_free_bytes", "of the disk, never used", 64 << 20, 0, 1 << 50),
-    _number(
-        "logstore.soft_full_percent", "of that room in use: seal early, prefer other nodes", 70, 1, 98
-    ),
-    _number("logstore.hard_full_percent", "of that room in use: refuse blocks", 85, 2, 99),
-    _number("logstore.queue_max_bytes", "blocks that wait for the disk", 64 << 20, 1 << 20, 8 << 30),
-    _number("logstore.cache_bytes", "newest blocks in memory for readers", 64 << 20, 0, 64 << 30),
-)  # fmt: skip
-
-_STREAMING = (
-    Setting(
-        name="streaming.address",
-        text="nodes or coordinators that commands ask (default: those on record in the store)",
-        bounds="HOST:PORT,HOST:PORT",
-    ),
-    Setting(name="streaming.node", text="name of a streaming node, for ever"),
-    Setting(
-        name="streaming.listen",
-        text="where a coordinator or node listens",
-        default="127.0.0.1:7300",
-        bounds="HOST:PORT",
-    ),
-    Setting(
-        name="streaming.advertise",
-        text="where others reach it (default: listen)",
-        bounds="HOST:PORT",
-    ),
-    Setting(name="streaming.http", text="where metrics and health are served", bounds="HOST:PORT"),
-    Setting(
-        name="streaming.console",
-        text="what people may do at that address: look, or also reset subscriptions and drain members",
-        default="read",
-        bounds="read, write",
-    ),
-    Setting(
-        name="streaming.kafka",
-        text="where Kafka's clients are served; behind = what they are told",
-        bounds="HOST:PORT, HOST:PORT=HOST:PORT, off",
-    ),
-    Setting(
-        name="streaming.kafka_auto_create",
-        text="topics make themselves when Kafka's clients ask for them",
-        default="on",
-        bounds="on, off",
-    ),
-    Setting(
-        name="streaming.client_certificates",
-        text="with tls_ca: clients need a certificate of it; off: a key or the secret will do",
-        default="on",
-        bounds="on, off",
-    ),
-    Setting(
-        name="streaming.kafka_client_certificates",
-        text="with tls_ca: Kafka's clients need a certificate of it too, which may name their user",
-        default="off",
-        bounds="on, off",
-    ),
-    Setting(
-        name="streaming.mode",
-        text="mode of the logs of new pchannels (default: the store's)",
-        bounds=", ".join(BOUNDS["mode"].choices),
-    ),
-    _number(
-        "streaming.pchannels",
-        "shared logs in a new store; more can be added, none removed (by default one for each process)",
-        STREAM_DEFAULTS.pchannels, 1, 4096,
-    ),
-    _number(
-        "streaming.session_ttl_ms", "a coordinator or node not heard of for so long is gone (by default 30 s in a bucket)",
-        STREAM_DEFAULTS.session_ttl_ms, 500, 600_000,
-    ),
-    _number(
-        "streaming.beat_ms", "between signs of life: below a third of session_ttl_ms",
-        STREAM_DEFAULTS.beat_ms, 100, 200_000,
-    ),
-    _number(
-        "streaming.tail_bytes", "newest messages that a node keeps in memory for readers",
-        STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
-    ),
-    _number(
-        "streaming.linger_ms", "a busy log collects messages for this long before it writes: fewer requests, more latency",
-        0, 0, LONGEST_SPACING_MS,
-    ),
-    _number(
-        "streaming.max_cost_per_month",
-        "dollars for the whole service's requests to its bucket, at S3's prices; busy logs write less often to stay within it",
-        None, 1, 1_000_000,
-    ),
-    _number(
-        "streaming.direct_port",
-        "a second port, where busy Python clients go around gRPC; 0: off (by default any free one, on loopback only)",
-        None, 0, 65_535,
-    ),
-)  # fmt: skip
-
-
-def _settings() -> dict[str, Setting]:
-    defaults = Options()
-    options = [
-        Setting(
-            name=f"log.{name}",
-            text=bound.text,
-            default=None if name == "mode" else getattr(defaults, name),
-            unit=_unit(name),
-            bounds=bounds_text(bound),
-        )
-        for name, bound in BOUNDS.items()
-    ]
-    return {setting.name: setting for setting in (*_PLAIN, *options, *_LOGSTORE, *_STREAMING)}
-
-
-SETTINGS = _settings()
 
 
 class Config:
@@ -305,7 +113,8 @@ def load(
     Raises: InvalidRequest: unknown name (with the nearest valid one), bad value, unreadable file,
     or settings that contradict each other.
     """
-    file = _find_file(environ, cwd or Path.cwd())
+    cwd = cwd or Path.cwd()
+    file = _find_file(environ, cwd)
     chosen = {
         name: Chosen(value=setting.default, source="default", rank=3)
         for name, setting in SETTINGS.items()
@@ -328,6 +137,12 @@ def load(
             "no store is named, and this user has no home to keep one in: give --store, or set HOME"
         )
     _drop_strangers(chosen)
+    for name in paths.PATHS:
+        one = chosen[name]
+        if isinstance(one.value, str) and one.source != "default":
+            paths.check_expanded(name, one.value, one.source)
+            if file is not None and one.source == str(file):
+                chosen[name] = replace(one, value=paths.beside(file, name, one.value, cwd))
     _check_together(chosen)
     return Config(chosen, file)
 
@@ -386,6 +201,7 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Chosen]:
                 f"unknown setting {variable} in the environment: {nearest(variable, by_variable)}"
             )
         name = by_variable[variable]
+        paths.check_comment(variable, text)
         value = _checked(name, text, variable)
         found[name] = Chosen(value=value, source=variable, rank=1)
     return found
@@ -404,6 +220,7 @@ def _checked(name: str, value: object, source: str) -> Value:
         return word in _YES
     if SETTINGS[name].high is not None:
         return _whole_number(SETTINGS[name], value, source)
+    value = _as_text(SETTINGS[name], value)
     if not isinstance(value, str) or not value:
         raise InvalidRequest(f"{source}: {name}={value!r}: must be text")
     if name in CHOICES and value.lower() in CHOICES[name]:
@@ -414,19 +231,35 @@ def _checked(name: str, value: object, source: str) -> Value:
     return value
 
 
+def _as_text(setting: Setting, value: object) -> object:
+    """Convert the booleans, lists and numbers that TOML offers to the text that a flag would have."""
+    words, word = setting.bounds.split(", "), str(value).lower()
+    if "off" in words and word in _NO:
+        return "off"
+    if "on" in words and word in _YES:
+        return "on"
+    if setting.name in _LISTS and isinstance(value, list):
+        return ",".join(value) if all(isinstance(each, str) for each in value) else value
+    return str(value) if setting.name in _NAMES and type(value) is int else value
+
+
+def _as_integer(name: str, value: object) -> int | None:
+    """Return the whole number that text or a TOML number names, or None."""
+    if isinstance(value, str):
+        return whole_number(name, value)
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    return value if type(value) is int else None
+
+
 def _whole_number(setting: Setting, value: object, source: str) -> int | None:
     if setting.default is None and str(value).lower() == "none":
         return None
-    try:
-        if isinstance(value, str):
-            number = whole_number(setting.name, value)
-        else:
-            number = None if isinstance(value, bool) else int(value)  # type: ignore[call-overload]
-    except (TypeError, ValueError):
-        number = None
+    number = _as_integer(setting.name, value)
     if number is None or not setting.low <= number <= (setting.high or 0):
         raise InvalidRequest(
             f"{source}: {setting.name}={value!r}: must be a whole number within {setting.bounds}"
+            f"{other_forms(setting.name)}"
         )
     return number
 
@@ -442,8 +275,13 @@ def _log_option(name: str, value: object, source: str) -> Value:
 
 
 def parse_option(name: str, value: object) -> Value:
-    """A log option from text: numbers as numbers (``1_000_000``, ``7d``, ``1GB`` too), ``none`` as no limit."""
+    """A log option from text: numbers as numbers (``1_000_000``, ``7d``, ``1GB`` too), ``none`` as no limit.
+
+    Raises: InvalidRequest: the option is a number, and the text names none.
+    """
     bound = BOUNDS.get(name)
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
     if bound is None or not isinstance(value, str):
         return cast("Value", value)  # make_options judges it
     if bound.choices:
@@ -453,7 +291,9 @@ def parse_option(name: str, value: object) -> Value:
     if bound.is_list:
         return value
     number = whole_number(name, value)
-    return value if number is None else number
+    if number is None:
+        raise InvalidRequest(f"option {name}={value!r}: must be an integer{other_forms(name)}")
+    return number
 
 
 def _drop_strangers(chosen: dict[str, Chosen]) -> None:

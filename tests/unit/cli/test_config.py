@@ -102,6 +102,15 @@ def test_every_log_option_is_a_setting_with_bounds() -> None:
         ("read_only = 'maybe'", "read_only='maybe': must be true or false"),
         ("output = 'xml'", "output='xml': must be one of table, json"),
         ("store = 3", "store=3: must be text"),
+        ("[logstore]\ncache_bytes = inf", "cache_bytes=inf: must be a whole number"),
+        ("[logstore]\ncache_bytes = nan", "cache_bytes=nan: must be a whole number"),
+        ("[logstore]\ncache_bytes = '1,5GB'", "or a size such as 500kB"),
+        ("[log]\nretention_age_s = '1 month'", "or a duration such as"),
+        ("[log]\nlinger_ms = inf", "linger_ms=inf: must be an integer"),
+        ("[streaming]\npchannels = 2.7", "pchannels=2.7: must be a whole number"),
+        ("[streaming]\naddress = ['a:1', 2]", "must be text"),
+        ("store = '$HOME/wp'", "store contains $HOME"),
+        ("[logstore]\ndir = '${DATA}/journal'", "logstore.dir contains ${DATA}"),
         ("log = 3", "unknown setting 'log'"),
         ("store = ", "cannot be read as TOML"),
         ("store = '/a'\nstore = '/b'", "cannot be read as TOML"),
@@ -114,6 +123,49 @@ def test_a_bad_file_is_refused_by_name(home: Path, text: str, said: str) -> None
         _load(home)
     assert said in str(caught.value)
     assert str(path) in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "value"),
+    [
+        ("streaming.kafka_auto_create", "false", "off"),
+        ("streaming.kafka_client_certificates", "true", "on"),
+        ("streaming.client_certificates", "'OFF'", "off"),
+        ("streaming.kafka", "false", "off"),
+        ("streaming.kafka", "['a:1', 'b:2=c:3']", "a:1,b:2=c:3"),
+        ("streaming.address", "['a:1', 'b:2']", "a:1,b:2"),
+        ("streaming.pchannels", "2.0", 2),
+        ("log.segment_max_bytes", "1e6", 1_000_000),
+        ("logstore.node", "1", "1"),
+    ],
+)
+def test_the_types_of_toml_are_read(home: Path, name: str, text: str, value: object) -> None:
+    (home / "cwd/woodpecker.toml").write_text(f"{name} = {text}")
+    assert _load(home)[name] == value
+
+
+def test_paths_in_a_file_are_relative_to_the_file(home: Path) -> None:
+    file = home / "wp.toml"
+    file.write_text(
+        "store = 'data'\ntls_ca = 'tls/ca.pem'\nbuffer = '~/b'\nlogstore.dir = 'journal'\n"
+        "metadata = 'etcd://me:pa/$word@h:1/p'"
+    )
+    (home / "cwd/data").mkdir()
+    config = _load(home, WOODPECKER_CONFIG=str(file), WOODPECKER_KEY_FILE="key")
+    names = ("store", "tls_ca", "logstore.dir", "buffer", "key_file", "metadata")
+    assert [config[name] for name in names] == [
+        *(str(home / each) for each in ("data", "tls/ca.pem", "journal")),
+        "~/b", "key", "etcd://me:pa/$word@h:1/p",
+    ]  # fmt: skip
+
+
+def test_a_store_that_an_earlier_version_made_in_the_working_directory_stays(
+    home: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (home / "wp.toml").write_text("store = 'data'")
+    (home / "cwd/data/objects").mkdir(parents=True)
+    assert _load(home, WOODPECKER_CONFIG=str(home / "wp.toml"))["store"] == "data"
+    assert "write the path in full" in caplog.text
 
 
 def test_an_unknown_variable_is_refused_with_the_nearest_name(home: Path) -> None:

@@ -50,6 +50,26 @@ def test_a_store_named_as_files_of_variables_leave_it(
     assert as_url(form.format(store)) == store.as_uri()
 
 
+@pytest.mark.parametrize(
+    ("value", "said"),
+    [
+        ("$HOME/wp", "contains $HOME"),
+        ("wp/${USER}", "contains ${USER}"),
+        ("wp # my store", "looks like a comment"),
+        ("127.0.0.1:7300", "is a network address"),
+        ("a:7100,b:7100", "is a network address"),
+    ],
+)
+def test_what_was_not_meant_as_a_directory_becomes_none(value: str, said: str) -> None:
+    done = CliRunner().invoke(app, ["log", "create", "x"], env={"WOODPECKER_STORE": value})
+    assert (done.exit_code, said in done.stderr) == (3, True), done.stderr
+    assert not list(Path().iterdir())
+    # A store that an earlier version made under this name still opens.
+    Cli(Path(value).absolute().as_uri()).ok("log", "create", "x")
+    done = CliRunner().invoke(app, ["log", "list"], env={"WOODPECKER_STORE": value})
+    assert done.stdout == "x\n"
+
+
 def test_one_slash_is_as_good_as_two() -> None:
     assert as_url("s3:/bucket/prefix") == "s3://bucket/prefix"
     assert as_url("s3://bucket") == "s3://bucket"

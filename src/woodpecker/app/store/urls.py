@@ -5,20 +5,38 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import replace
+from pathlib import Path
 from urllib.parse import urlsplit, urlunsplit
 
 from woodpecker.core.text import setting_of
+from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
 from woodpecker.storage.url import parse_store_url
 
 _ONE_SLASH = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):/(?!/)")
+_HOST_PORT = r"(?:[\w.-]+|\[[0-9A-Fa-f:]+\]):\d{4,5}"
+_ADDRESSES = re.compile(rf"{_HOST_PORT}(?:,\s*{_HOST_PORT})*")
+
+
+def is_address(text: str) -> bool:
+    """Return whether the text is ``HOST:PORT`` or a list of those, rather than a directory."""
+    return _ADDRESSES.fullmatch(text) is not None and not Path(text).is_dir()
 
 
 def as_url(url: str | os.PathLike[str]) -> str:
-    """Normalise a URL, repairing missing slashes. A path becomes a ``file://`` URL."""
+    """Normalise a URL, repairing missing slashes. A path becomes a ``file://`` URL.
+
+    Raises: InvalidRequest: it is a network address without a scheme.
+    """
     text = os.fspath(url)
     if isinstance(url, str):
         text = setting_of(text) or text
+        if is_address(text):
+            raise InvalidRequest(
+                f"{text} is a network address, but a directory or URL is needed here. A streaming service "
+                "is named by WOODPECKER_STREAMING_ADDRESS or wp.streaming.connect(), LogStore nodes by "
+                f"wp://{text}, etcd by etcd://{text}, and a directory of that name by ./{text}"
+            )
         if found := _ONE_SLASH.match(text):
             slashes = "///" if found[1].lower() == "file" else "//"
             text = f"{found[1]}:{slashes}{text[found.end() :]}"

@@ -1,4 +1,4 @@
-"""Generates a command's flags from the table of settings in ``config.py``."""
+"""Generates a command's flags from the table of settings in ``config/table.py``."""
 
 from __future__ import annotations
 

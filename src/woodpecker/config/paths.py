@@ -1,0 +1,73 @@
+"""Settings that name a file or directory: what they are relative to, and which ones are mistakes."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from functools import cache
+from pathlib import Path
+
+from woodpecker.app.store.urls import is_address
+from woodpecker.errors import InvalidRequest
+
+PATHS = (
+    "store", "metadata", "buffer", "logstore.dir",
+    "secret_file", "key_file", "tls_ca", "tls_cert", "tls_key",
+)  # fmt: skip
+_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/")
+_VARIABLE = re.compile(r"(?:^|/)(\$\{?[A-Za-z_]\w*\}?)")
+_COMMENT = re.compile(r"\s#.*")
+
+_log = logging.getLogger("woodpecker.config")
+
+
+def check_comment(variable: str, text: str) -> None:
+    """Refuse a comment that a file of variables left in a value. Raises: InvalidRequest."""
+    found = _COMMENT.search(text)
+    if found is not None and not _exists(text):
+        raise InvalidRequest(
+            f"{variable} ends in {found[0].strip()!r}, which looks like a comment: put it on a line "
+            "of its own, or create the directory first if that is really its name"
+        )
+
+
+def check_expanded(name: str, text: str, source: str) -> None:
+    """Refuse a path like ``$HOME/logs``, which no shell has expanded. Raises: InvalidRequest."""
+    path = text.removeprefix("file://")
+    # Passwords may contain a dollar sign, and Azure has containers such as $root.
+    found = None if _URL.match(path) else _VARIABLE.search(path)
+    if found is not None and not _exists(path):
+        raise InvalidRequest(
+            f"{source}: {name} contains {found[1]}, but variables are not expanded here: write the "
+            "path in full, or begin it with ~/"
+        )
+
+
+def beside(file: Path, name: str, text: str, cwd: Path) -> str:
+    """Resolve a relative path in a settings file against the directory of that file.
+
+    Earlier versions resolved it against the working directory, so whatever is in use there wins.
+    """
+    if _URL.match(text) or text.startswith(("/", "~")) or is_address(text):
+        return text
+    earlier, meant = cwd / text, file.parent / text
+    if os.path.realpath(earlier) == os.path.realpath(meant):
+        return text
+    if not _exists(earlier / "objects" if name == "store" else earlier):
+        return str(meant)
+    _warn_once(
+        f"woodpecker: {file}: {name} = {text!r} means {meant}, but {earlier} exists and is used as "
+        "before; write the path in full"
+    )
+    return text
+
+
+def _exists(path: str | Path) -> bool:
+    return os.path.exists(os.path.expanduser(path))  # noqa: PTH110, PTH111  these never raise
+
+
+@cache
+def _warn_once(text: str) -> None:
+    """A command may load its settings several times."""
+    _log.warning("%s", text)
