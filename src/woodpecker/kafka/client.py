@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import ssl
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -84,7 +84,10 @@ class KafkaClient:
 
     async def __aexit__(self, *exc: object) -> None:
         if self._writer is not None:
-            self._writer.close()
+            # No request is under way, and an orderly end of TLS would wait for the broker.
+            self._writer.transport.abort()
+            with suppress(OSError):
+                await self._writer.wait_closed()
 
     async def log_in(self, login: Login, nonce: str) -> None:
         """Log in with SCRAM.
