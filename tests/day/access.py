@@ -1,0 +1,90 @@
+"""The values of the choice "access"."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+from tests.day.clients.base import Login, Reason, refused
+from tests.day.feature import Feature
+from tests.day.topics import NEIGHBOUR, TOPIC, Topic
+
+from woodpecker.testing.servers.certificates import make_certificates
+
+
+class Secret(Feature):
+    def prepare(self, day):
+        day.user = day.operator = Login(secret="the secret of this cluster")
+        file = day.directory / "secret"
+        file.touch(0o600)
+        file.write_text(day.operator.secret)
+        self.flags = ("--secret-file", str(file))
+
+    def check(self, day):
+        stranger = day.client_of(Login(secret="the secret of another cluster"))
+        with refused(Reason.DENIED):
+            stranger.topics()
+
+
+class UsersWithTls(Feature):
+    """The day's user has every permission on ``shop.*`` and none beyond."""
+
+    def prepare(self, day):
+        files = make_certificates(day.directory / "certificates")
+        self.flags = (
+            *("--tls-ca", str(files.ca_file)),
+            *("--tls-cert", str(files.server_certificate_file)),
+            *("--tls-key", str(files.server_key_file)),
+        )
+        day.operator = Login(tls=files)
+
+    def provision(self, day):
+        def add(name, *grants):
+            key = day.shell.json("user", "add", name, *grants)["credential"]
+            return replace(day.operator, key=key)
+
+        day.user = add("shop", "--read", "shop.*", "--write", "shop.*", "--manage", "shop.*")
+        self._reader = add("reader", "--read", TOPIC)
+        self._outsider = add("outsider", "--read", "hr.*", "--write", "hr.*", "--manage", "hr.*")
+
+    def check(self, day):
+        reader = day.client_of(self._reader)
+        assert reader.topics() == [TOPIC]
+        day.assert_topic_is_whole(reader)
+        with refused(Reason.DENIED):
+            reader.produce(TOPIC, [("intruder", "must not be written")])
+        with refused(Reason.DENIED):
+            reader.delete(TOPIC)
+        with refused(Reason.DENIED):
+            reader.create("shop.forbidden", Topic())
+
+        outsider = day.client_of(self._outsider)
+        assert outsider.topics() == []
+        assert outsider.group_lags() == {}
+        with refused(Reason.NOT_FOUND):
+            outsider.consume(TOPIC)
+        with refused(Reason.NOT_FOUND):
+            outsider.subscription_lags(TOPIC)
+        # The step that follows finds out whether a refused reset has moved the readers all the same.
+        for position in day.positions:
+            with refused(Reason.NOT_FOUND, Reason.DENIED):
+                position.reset(outsider, "latest")
+
+
+class Quota(Feature):
+    """Each wave of the day has more bytes than a second allows, so its producer is slowed down."""
+
+    RATE = 10_000
+
+    def provision(self, day):
+        day.shell.run("quota", "set", "shop.*", "--rate", f"{self.RATE}B/s", "--channels", "2")
+
+    def check(self, day):
+        with refused(Reason.QUOTA):
+            day.client.create("shop.third", Topic())
+        # A second's worth is free and one batch may be of any size, but the next one has to wait.
+        # This is a lower bound, which a busy machine cannot break.
+        began = time.monotonic()
+        day.produce(NEIGHBOUR, count=1, size=4 * self.RATE)
+        day.produce(NEIGHBOUR, count=1)
+        assert time.monotonic() - began > 2.5

@@ -1,0 +1,36 @@
+"""The fixture that makes a day of a case."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+
+import pytest
+from tests.integration.cluster_kit import clean_env
+
+pytest.register_assert_rewrite(
+    *(
+        f"tests.day.{name}"
+        for name in ("access", "clients", "positions", "scenario", "services", "stores", "topics")
+    )
+)
+
+from tests.day.scenario import Day  # noqa: E402  its assertions are rewritten when it is imported
+
+from woodpecker.testing.servers.seaweed import SeaweedServer  # noqa: E402  as above
+
+
+@pytest.fixture
+def day(case, tmp_path, request, monkeypatch):
+    """Servers and commands inherit this process's environment, so it is set here."""
+    environment = clean_env(
+        AWS_ACCESS_KEY_ID=SeaweedServer.ACCESS_KEY,
+        AWS_SECRET_ACCESS_KEY=SeaweedServer.SECRET_KEY,
+        WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES=str(16 << 20),
+    )
+    for name in os.environ.keys() - environment.keys():
+        monkeypatch.delenv(name)
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    with ExitStack() as cleanup:
+        yield Day(case, tmp_path, cleanup, request.getfixturevalue)

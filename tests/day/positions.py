@@ -1,0 +1,64 @@
+"""The two ways to keep a position in the topic, each with the messages that it has yet to read."""
+
+from __future__ import annotations
+
+from tests.day.topics import TOPIC
+
+
+def by_key(messages):
+    """The payloads of each key in their order, which is all the order that a topic promises."""
+    found = {}
+    for key, payload in messages:
+        found.setdefault(key, []).append(payload)
+    return found
+
+
+class Position:
+    name: str
+
+    def __init__(self):
+        self.unread = []
+
+    def read(self, client, count):
+        """Read some messages, which must be the oldest unread ones of their keys."""
+        found = self._read(client, count)
+        assert len(found) == count
+        unread = by_key(self.unread)
+        for key, payloads in by_key(found).items():
+            assert payloads == unread.get(key, [])[: len(payloads)], f"{self.name}, key {key}"
+        self.unread = [message for message in self.unread if message not in found]
+
+    def assert_lag(self, client):
+        assert self.lags(client) == {self.name: len(self.unread)}
+
+
+class Subscription(Position):
+    name = "mailer"
+
+    def _read(self, client, count):
+        return client.read_in_subscription(TOPIC, self.name, count)
+
+    def lags(self, client):
+        return client.subscription_lags(TOPIC)
+
+    def reset(self, client, position):
+        client.reset_subscription(TOPIC, self.name, position)
+
+    def delete(self, client):
+        client.delete_subscription(TOPIC, self.name)
+
+
+class Group(Position):
+    name = "shop.billing"
+
+    def _read(self, client, count):
+        return client.read_in_group(TOPIC, self.name, count)
+
+    def lags(self, client):
+        return client.group_lags()
+
+    def reset(self, client, position):
+        client.reset_group(TOPIC, self.name, position)
+
+    def delete(self, client):
+        client.delete_group(self.name)

@@ -1,0 +1,219 @@
+"""A user's whole day, with exact expectations at every step."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import time
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+from tests.day.clients.base import STEPS, Login, Reason, refused
+from tests.day.clients.cli import CliClient
+from tests.day.feature import Feature
+from tests.day.positions import Group, Subscription, by_key
+from tests.day.table import CHOICES, STAND_INS
+from tests.day.topics import NEIGHBOUR, TOPIC, Topic
+
+# These keys reach every partition of a topic that has two or three.
+KEYS = [f"customer-{number}" for number in range(8)]
+WAVE = 64
+PAYLOAD_BYTES = 250
+
+
+def live(day):
+    """The scenario."""
+    for step in (
+        start,
+        create,
+        produce_and_consume,
+        read_on_through_a_disturbance,
+        reset,
+        restart,
+        back_up_and_restore,
+        delete,
+        return_to_the_original,
+    ):
+        began = time.monotonic()
+        step(day)
+        print(f"{step.__name__}: {time.monotonic() - began:.1f} s")  # noqa: T201  shown on failure
+
+
+def start(day):
+    for feature in day.features:
+        feature.prepare(day)
+    day.service = day.new_service("original")
+    day.service.location.create()
+    for feature in day.features:
+        feature.provision(day)
+    day.service.start()
+    for feature in day.features:
+        feature.configure(day)
+
+
+def create(day):
+    assert day.client.topics() == []
+    day.client.create(TOPIC, day.topic)
+    day.client.create(NEIGHBOUR, Topic())
+    with refused(Reason.EXISTS):
+        day.client.create(TOPIC, day.topic)
+    assert day.client.consume(TOPIC) == []
+
+
+def produce_and_consume(day):
+    day.produce(NEIGHBOUR, count=3)
+    day.produce(TOPIC)
+    day.read(WAVE // 3)
+    day.check_everything()
+
+
+def read_on_through_a_disturbance(day):
+    day.noon, day.before_noon = datetime.now(UTC), len(day.sent[TOPIC])
+    day.service.disturb(day)
+    # Answers may be late while leaders change, but never wrong.
+    for position in reversed(day.positions):
+        position.assert_lag(day.client)
+    day.produce(TOPIC)
+    day.read(WAVE)
+    day.check_messages_and_lags()
+
+
+def reset(day):
+    sent = day.sent[TOPIC]
+    for target, unread in (("latest", []), ("earliest", sent), (day.noon, sent[day.before_noon :])):
+        for position in day.positions:
+            position.reset(day.client, target)
+            position.unread = list(unread)
+            position.assert_lag(day.client)
+
+
+def restart(day):
+    day.service.stop()
+    day.service.start()
+    day.produce(TOPIC)
+    day.read(WAVE // 2)
+    day.check_everything()
+
+
+def back_up_and_restore(day):
+    """The original keeps running, and the day continues on the restored copy."""
+    backup = str(day.directory / "backup")
+    day.shell.run("backup", backup)
+    day.original = day.fork()
+    day.original.produce(TOPIC, count=len(KEYS))
+
+    day.service, day.is_restored = day.new_service("restored"), True
+    day.shell.run("restore", backup)
+    day.service.start()
+    day.check_everything()
+    day.produce(TOPIC)
+    for position in day.positions:
+        position.read(day.client, len(position.unread))
+    day.check_messages_and_lags()
+
+
+def delete(day):
+    for position in day.positions:
+        position.delete(day.client)
+        assert position.lags(day.client) == {}
+    day.client.delete(TOPIC)
+    assert day.client.topics() == [NEIGHBOUR]
+    with refused(Reason.NOT_FOUND):
+        day.client.consume(TOPIC)
+
+    # A new topic of the same name has nothing of the old one.
+    day.client.create(TOPIC, day.topic)
+    day.sent[TOPIC], day.positions = [], []
+    day.produce(TOPIC, count=len(KEYS))
+    day.check_messages_and_lags()
+    day.service.stop()
+
+
+def return_to_the_original(day):
+    """Nothing that was done to the copy has reached it."""
+    day.original.check_messages_and_lags()
+    day.original.service.stop()
+
+
+class Day:
+    """The state of one case: its service, its logins, and what the topics must hold.
+
+    ``cleanup`` is an ExitStack that ends with the test, and ``fixture`` returns a fixture by name.
+    """
+
+    def __init__(self, case, directory, cleanup, fixture):
+        self.case = case
+        self.directory = directory
+        self.cleanup = cleanup
+        self.fixture = fixture
+        chosen = {choice: CHOICES[choice][name] for choice, name in case.items()}
+        self._make_service = chosen.pop("service")
+        del chosen["client"]
+        features = {choice: make() for choice, make in chosen.items()}
+        self.features: list[Feature] = list(features.values())
+        self.topic, self.store = features["topic"], features["store"]
+        self.user = self.operator = Login()
+        self.service = None
+        self.is_restored = False
+        self.sent = {TOPIC: [], NEIGHBOUR: []}
+        self.positions = [Subscription(), Group()]
+        self._numbers = itertools.count()
+
+    def new_service(self, name):
+        """A service on a new store. It does not run yet."""
+        flags = [flag for feature in self.features for flag in feature.flags]
+        service = self._make_service(self.directory / name, self.store.location(self, name), flags)
+        self.cleanup.callback(service.close)
+        return service
+
+    def fork(self):
+        """A day on the same service, whose expectations are independent of this one's from now on."""
+        other = copy.copy(self)
+        other.sent, other.positions = copy.deepcopy((self.sent, self.positions))
+        return other
+
+    @property
+    def shell(self):
+        """The operator's command line."""
+        return CliClient(self.service, self.operator)
+
+    @property
+    def client(self):
+        return self.client_of(self.user)
+
+    def client_of(self, login):
+        """The case's client, with a stand-in for each step that it cannot do."""
+        own = self.case["client"]
+        doers = {step: other for other, steps in STAND_INS[own].items() for step in steps}
+        made = {name: make(self.service, login) for name, make in CHOICES["client"].items()}
+        return SimpleNamespace(
+            **{step: getattr(made[doers.get(step, own)], step) for step in STEPS}
+        )
+
+    def produce(self, name, count=WAVE, size=PAYLOAD_BYTES):
+        numbers = itertools.islice(self._numbers, count)
+        messages = [(KEYS[n % len(KEYS)], f"order {n} ".ljust(size, ".")) for n in numbers]
+        self.client.produce(name, messages)
+        self.sent[name] += messages
+        if name == TOPIC:
+            for position in self.positions:
+                position.unread += messages
+
+    def read(self, count):
+        for position in self.positions:
+            position.read(self.client, count)
+
+    def assert_topic_is_whole(self, client, name=TOPIC):
+        assert by_key(client.consume(name)) == by_key(self.sent[name])
+
+    def check_messages_and_lags(self):
+        assert self.client.topics() == [TOPIC, NEIGHBOUR]
+        for name in self.sent:
+            self.assert_topic_is_whole(self.client, name)
+        for position in self.positions:
+            position.assert_lag(self.client)
+
+    def check_everything(self):
+        for feature in self.features:
+            feature.check(self)
+        self.check_messages_and_lags()

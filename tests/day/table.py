@@ -1,0 +1,70 @@
+"""The choices over which the day is run. CONTRIBUTING.md says how to add one."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.day.access import Quota, Secret, UsersWithTls
+from tests.day.clients.cli import CliClient
+from tests.day.clients.http import HttpClient
+from tests.day.clients.kafka import KafkaClient
+from tests.day.clients.python import AsyncioClient, BlockingClient
+from tests.day.covering import covering_set, with_every_value
+from tests.day.feature import Feature
+from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead
+from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
+from tests.day.topics import OwnLog, Topic
+
+# Each value is a class, or another callable that makes its object.
+CHOICES = {
+    "client": {
+        "asyncio": AsyncioClient,
+        "blocking": BlockingClient,
+        "cli": CliClient,
+        "kafka": KafkaClient,
+        "http": HttpClient,
+    },
+    "topic": {
+        "one_partition": Topic,
+        "partitions": partial(Topic, partitions=3),
+        "own_log": partial(OwnLog, partitions=2),
+        "retention": partial(Topic, retention_s=86_400),
+    },
+    "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
+    "service": {"standalone": Standalone, "three": ThreeMembers, "one_dead": ThreeWithOneDead},
+    "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
+}
+
+# Pairs that cannot exist.
+IMPOSSIBLE = [
+    # Mode quorum needs the disks of three members.
+    {"service": "standalone", "store": "quorum"},
+]
+
+# The steps that a client cannot do, and the client that does them in its place.
+_GROUP_ADMIN = ("group_lags", "reset_group", "delete_group")
+STAND_INS = {
+    "asyncio": {"kafka": ("read_in_group", *_GROUP_ADMIN)},
+    "blocking": {"kafka": ("read_in_group",), "cli": _GROUP_ADMIN},
+    "cli": {"kafka": ("read_in_group",)},
+    "kafka": {
+        "asyncio": (
+            "read_in_subscription",
+            "subscription_lags",
+            "reset_subscription",
+            "delete_subscription",
+        )
+    },
+    "http": {
+        "cli": ("create", "delete", "delete_subscription", "delete_group"),
+        "blocking": ("read_in_subscription",),
+        "kafka": ("produce", "read_in_group"),
+    },
+}
+
+CASES = covering_set(CHOICES, IMPOSSIBLE)
+CI_CASES = with_every_value(CASES)
+
+
+def name_of(case):
+    return "-".join(case.values())

@@ -1,0 +1,68 @@
+"""The cases cover what the table asks for, and every step has a client that does it."""
+
+from __future__ import annotations
+
+import importlib
+import itertools
+from pathlib import Path
+
+import pytest
+from tests.day.clients.base import STEPS
+from tests.day.covering import covering_set
+from tests.day.scenario import KEYS
+from tests.day.table import CASES, CHOICES, CI_CASES, IMPOSSIBLE, STAND_INS
+
+from woodpecker.streaming.core.partitioning import partition_of
+
+
+def pairs(cases):
+    return {pair for case in cases for pair in itertools.combinations(sorted(case.items()), 2)}
+
+
+def possible_cases(choices, impossible):
+    every = (
+        dict(zip(choices, names, strict=True)) for names in itertools.product(*choices.values())
+    )
+    return [case for case in every if not any(one.items() <= case.items() for one in impossible)]
+
+
+def test_the_cases_have_every_possible_pair_and_no_other():
+    assert pairs(CASES) == pairs(possible_cases(CHOICES, IMPOSSIBLE))
+
+
+def test_a_pair_is_left_out_if_no_third_value_fits_it():
+    choices = {"a": ["x", "y"], "b": ["x", "y"], "c": ["x", "y"]}
+    impossible = [{"a": "x", "c": "x"}, {"b": "x", "c": "y"}]
+    covered = pairs(covering_set(choices, impossible))
+    assert covered == pairs(possible_cases(choices, impossible))
+    assert (("a", "x"), ("b", "x")) not in covered
+
+
+def test_impossible_pairs_name_values_of_the_table():
+    for pair in IMPOSSIBLE:
+        assert len(pair) == 2
+        assert all(name in CHOICES[choice] for choice, name in pair.items())
+
+
+def test_ci_runs_every_value_in_few_cases():
+    files = sorted(Path(__file__).parent.glob("test_ci_part_*.py"))
+    tests = [importlib.import_module(f"tests.day.{file.stem}").test_day for file in files]
+    run = [case for test in tests for case in test.pytestmark[0].args[1]]
+    values = {(choice, name) for choice, names in CHOICES.items() for name in names}
+    assert {value for case in run for value in case.items()} == values
+    assert len(run) == len(CI_CASES) <= max(map(len, CHOICES.values())) + 1
+
+
+@pytest.mark.parametrize("name", CHOICES["client"])
+def test_a_client_has_stand_ins_for_exactly_the_steps_that_it_lacks(name):
+    clients = CHOICES["client"]
+    handed_over = [(other, step) for other, steps in STAND_INS[name].items() for step in steps]
+    lacking = [step for step in STEPS if not hasattr(clients[name], step)]
+    assert sorted(step for _, step in handed_over) == sorted(lacking)
+    assert all(hasattr(clients[other], step) for other, step in handed_over)
+
+
+def test_the_keys_reach_every_partition():
+    for make in CHOICES["topic"].values():
+        count = make().partitions
+        assert {partition_of(key.encode(), count) for key in KEYS} == set(range(count))

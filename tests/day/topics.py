@@ -1,0 +1,35 @@
+"""The values of the choice "topic"."""
+
+from __future__ import annotations
+
+from tests.day.feature import Feature
+
+TOPIC = "shop.orders"
+# A plain topic beside it, which nothing that is done to the first one may change.
+NEIGHBOUR = "shop.returns"
+
+
+class Topic(Feature):
+    """How a topic is created. Each client's ``create`` reads these attributes."""
+
+    own_log = False
+
+    def __init__(self, *, partitions=1, retention_s=None):
+        super().__init__()
+        self.partitions = partitions
+        self.retention_s = retention_s
+
+    def check(self, day):
+        assert day.client.describe(TOPIC) == (self.partitions, self.retention_s)
+
+
+class OwnLog(Topic):
+    own_log = True
+
+    def configure(self, day):
+        self._shared = {log["pchannel"] for log in day.shell.json("assignment", "list")}
+
+    def check(self, day):
+        super().check(day)
+        logs = {part["pchannel"] for part in day.shell.json("channel", "describe", TOPIC)["parts"]}
+        assert len(logs - self._shared) == self.partitions
