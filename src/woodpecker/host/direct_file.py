@@ -108,15 +108,14 @@ class DataFile:
 
     def write(self, data: memoryview, offset: int) -> None:
         """Write all of ``data``. It is durable only after ``sync``. Raises: OSError."""
-        done = 0
-        while done < len(data):
-            count = os.pwrite(self.fd, data[done:], offset + done)
-            end = done + count
-            if end < len(data):
-                end -= end % UNIT_BYTES  # After a short write, continue from a unit boundary.
-            if end <= done:
+        while data:
+            count = os.pwrite(self.fd, data, offset)
+            if count == len(data):
+                return
+            done = count - count % UNIT_BYTES  # After a short write, continue from a unit boundary.
+            if done <= 0:
                 raise OSError(errno.EIO, f"the file system wrote {count} bytes only")
-            done = end
+            data, offset = data[done:], offset + done
 
     def sync(self) -> None:
         """Make everything written so far durable.

@@ -109,6 +109,19 @@ async def test_all_blocks_behind_a_failed_one_fail(store, in_threads, monkeypatc
     await segment.writer.abandon()
 
 
+async def test_an_inline_write_does_not_overtake_a_result_from_the_thread(store, monkeypatch):
+    segment = await FakeLog().open(store)
+    monkeypatch.setattr(Pace, "allows_inline", lambda *_: True)
+    large = segment.submit(segment.pack([bytes(2 * INLINE_MAX_BYTES)]))
+    while not inner(segment)._lane.is_idle:
+        os.sched_yield()  # the event loop must not get to the result
+    small = segment.submit(segment.pack([b"x"]))
+    assert not small.done()
+    await small
+    assert large.done()
+    await segment.writer.abandon()
+
+
 async def test_the_fence_is_looked_at_after_the_sync(store, anywhere, monkeypatch):
     """A taker-over sets the word between the write and the sync: no acknowledgement."""
     log = FakeLog()

@@ -24,11 +24,13 @@ class Buffers:
 
     def take(self, size_bytes: int) -> mmap:
         """A buffer of at least ``size_bytes``, in whole units; its bytes are arbitrary."""
-        if size_bytes <= SMALL_BYTES:
-            return self._reuse(self._small, SMALL_BYTES)
-        if size_bytes <= _LARGE_BYTES:
-            return self._reuse(self._large, _LARGE_BYTES)
-        return make_buffer(padded(size_bytes))
+        if size_bytes > _LARGE_BYTES:
+            return make_buffer(padded(size_bytes))
+        is_small = size_bytes <= SMALL_BYTES
+        try:
+            return (self._small if is_small else self._large).pop()
+        except IndexError:
+            return make_buffer(SMALL_BYTES if is_small else _LARGE_BYTES)
 
     def give(self, buffer: mmap) -> None:
         """Take it back, to be handed out again. Nobody may use it any more."""
@@ -36,13 +38,6 @@ class Buffers:
             self._small.append(buffer)
         elif len(buffer) == _LARGE_BYTES:
             self._large.append(buffer)
-
-    @staticmethod
-    def _reuse(free: deque[mmap], size_bytes: int) -> mmap:
-        try:
-            return free.pop()
-        except IndexError:
-            return make_buffer(size_bytes)
 
 
 class Window:

@@ -27,7 +27,7 @@ from woodpecker.core.file_rules import (
 from woodpecker.host.direct_file import DataFile
 from woodpecker.runtime.threads import Threads
 from woodpecker.segments.file.aligned import Buffers
-from woodpecker.segments.file.index import Index
+from woodpecker.segments.file.index import STRIDE_BYTES, Index
 from woodpecker.segments.file.recovery import try_lock
 from woodpecker.segments.file.side import Hint, SideFile
 from woodpecker.segments.file.spares import allow_as_spare, imitates_a_block
@@ -177,6 +177,8 @@ class Appender:
         self._first_us = 0
         self._last_us = 0
         self._hinted = start
+        # The offsets from which the index, and the space ahead, need attention again.
+        self._index_due_at = self._space_due_at = 0
         self._is_plain = True  # true while no payload looks like a block
 
     def begin(self, start: Position) -> None:
@@ -201,19 +203,21 @@ class Appender:
     # --- the steps; each returns whether it succeeded, or raises OSError ---
 
     def _write(self, block: PackedBlock) -> bool:
-        size = len(block.buffer)
-        start, end = self.position.offset, self.position.offset + padded(size)
-        self.room.ensure(end)
-        self.zeros.take(end)
+        size, start = len(block.buffer), self.position.offset
+        whole = padded(size)
+        if start + whole > self.room.end:
+            self.room.ensure(start + whole)
+        if start + whole > self.zeros.end:
+            self.zeros.take(start + whole)
         own = block.buffer.obj
         # A block in an mmap was packed into one of our buffers, starting at offset 0.
-        if isinstance(own, mmap):
+        if type(own) is mmap:
             buffer = own
         else:
-            buffer = self._buffers.take(end - start)
+            buffer = self._buffers.take(whole)
             buffer[:size] = block.buffer
-        buffer[size : end - start] = bytes(end - start - size)
-        units = memoryview(buffer)[: end - start]
+        units = memoryview(buffer)[:whole]
+        units[size:] = _ZEROS[: whole - size]
         if size > UNIT_BYTES and imitates_a_block(units):
             self._is_plain = False
         self.file.write(units, start)
@@ -229,15 +233,17 @@ class Appender:
         return not self.side.is_fenced and not self.is_stopped
 
     def _publish(self, block: PackedBlock) -> bool:
-        header = block.header
-        self._index.note(self.position, header.base_timestamp_us)
-        if self.position.offset == 0:
+        header, before = block.header, self.position
+        if before.offset >= self._index_due_at:
+            self._index_due_at = before.offset + STRIDE_BYTES
+            self._index.note(before, header.base_timestamp_us)
+        if before.offset == 0:
             self._first_us = header.base_timestamp_us
-        self._last_offset = self.position.offset
+        self._last_offset = before.offset
         self._bytes += header.size_bytes
         self._last_us = block.last_timestamp_us
-        self.position = self.position.after(header)
-        self.side.publish(self.position.offset, self.position.seq)
+        self.position = position = before.after(header)
+        self.side.publish(position.offset, position.seq)
         return True
 
     # --- between blocks ---
@@ -255,9 +261,14 @@ class Appender:
         if self.side.is_awaited:
             with suppress(OSError):  # readers also poll, so they only notice later
                 self.side.wake()
-        if self.position.offset - self._last_offset <= ZERO_FOR_BYTES:
-            self.zeros.ask(self.position.offset)
-        self.room.ensure_soon(self.position.offset)
+        offset = self.position.offset
+        if offset < self._space_due_at:
+            return
+        # This step is small against what is kept ready ahead, which also grows with the file.
+        self._space_due_at = offset + min(offset // 8, FIRST_ZEROS_BYTES)
+        if offset - self._last_offset <= ZERO_FOR_BYTES:
+            self.zeros.ask(offset)
+        self.room.ensure_soon(offset)
 
     def write_hint(self) -> None:
         """Record how far the file is synced. A failure is ignored, as it only slows recovery."""
@@ -287,7 +298,7 @@ class Appender:
             return False
         # Give back the preallocated space. It is allocated again after unparking.
         os.ftruncate(self.file.fd, self.position.offset)
-        self.room.end = self.zeros.end = self.position.offset
+        self.room.end = self.zeros.end = self._space_due_at = self.position.offset
         # Unlock explicitly, because a forked child may hold a copy of the descriptor.
         fcntl.flock(self.file.fd, fcntl.LOCK_UN)
         self.file.close()

@@ -145,6 +145,8 @@ class FileWriter:
         self._buffers = buffers
         self._timeout_ms = timeout_ms
         self._loop = asyncio.get_running_loop()
+        self._written: asyncio.Future[None] = self._loop.create_future()  # for inline writes
+        self._written.set_result(None)
         self._jobs: deque[_Job] = deque()
         # The jobs that are not on the lane yet, because they wait for file descriptors.
         self._held: deque[_Job] = deque()
@@ -186,7 +188,9 @@ class FileWriter:
         return memoryview(self._buffers.take(size_bytes))[:size_bytes]
 
     def reserve(self, size_bytes: int) -> None:
-        end = self._submitted_bytes + padded(size_bytes) + _MARGIN_BYTES
+        end = self._submitted_bytes + size_bytes + _MARGIN_BYTES
+        if end <= self._appender.room.end and self._disk.newest is self:
+            return
         try:
             if self._disk.newest is not self:
                 self._make_usable()
@@ -199,22 +203,36 @@ class FileWriter:
             ) from error
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
-        future: asyncio.Future[None] = self._loop.create_future()
-        is_usable = (self._disk.newest is self and not self._held) or self._try_to_use()
+        disk, size = self._disk, len(block.buffer)
+        is_usable = (disk.newest is self and not self._held) or self._try_to_use()
         if self._failure is not None:
-            future.set_exception(self._failure())
-            return future
-        now_ms = self._disk.runtime.monotonic_ms()
-        self._submitted_bytes += padded(len(block.buffer))
-        job = _Job(block, future, now_ms + self._timeout_ms)
+            return self._refusal()
+        now_ms = disk.runtime.monotonic_ms()
+        self._submitted_bytes += padded(size)
+        if (
+            is_usable
+            and disk.is_alone(self, now_ms)
+            and size <= INLINE_MAX_BYTES
+            # The lane can be idle while the result of its last block is still on its way here.
+            and not self._jobs
+            and self._lane.is_idle
+            and disk.pace.allows_inline(now_ms)
+        ):
+            return self._append_inline(block, now_ms)
+        job = _Job(block, self._loop.create_future(), now_ms + self._timeout_ms)
         self._jobs.append(job)
-        if not is_usable:
-            self._stand_in_line(job)
-        elif self._may_append_inline(block, now_ms):
-            self._append_inline(job, now_ms)
-        else:
-            self._lane.put(lambda: self._append(job))
+        if is_usable:
+            self._lane.put(partial(self._append, job))
             self._see_to_deadlines()
+        else:
+            self._stand_in_line(job)
+        return job.future
+
+    def _refusal(self) -> asyncio.Future[None]:
+        """Return a future with the error that ended this writer."""
+        assert self._failure is not None
+        future: asyncio.Future[None] = self._loop.create_future()
+        future.set_exception(self._failure())
         return future
 
     def _try_to_use(self) -> bool:
@@ -254,21 +272,19 @@ class FileWriter:
         if self._failure is None:
             self._disk.used(self)
 
-    def _may_append_inline(self, block: PackedBlock, now_ms: float) -> bool:
-        return (
-            self._disk.is_alone(self, now_ms)
-            and len(block.buffer) <= INLINE_MAX_BYTES
-            and self._lane.is_idle
-            and self._disk.pace.allows_inline(now_ms)
-        )
-
-    def _append_inline(self, job: _Job, now_ms: float) -> None:
+    def _append_inline(self, block: PackedBlock, began_ms: float) -> asyncio.Future[None]:
         """Write, sync and acknowledge a block directly, blocking the event loop meanwhile."""
-        step = self._appender.append(job.block)
-        self._settle(job, step, now_ms, self._disk.runtime.monotonic_ms())
-        self._appender.afterwards()
-        if self._appender.is_hint_due:
-            self._lane.put(self._appender.write_hint)
+        appender = self._appender
+        step = appender.append(block)
+        if step is not Step.ACKNOWLEDGED:
+            self._fail(self._why(step))
+            return self._refusal()
+        end_ms = self._disk.runtime.monotonic_ms()
+        self._disk.pace.took(end_ms - began_ms, end_ms)
+        appender.afterwards()
+        if appender.is_hint_due:
+            self._lane.put(appender.write_hint)
+        return self._written
 
     def _append(self, job: _Job) -> None:
         """Write one block and post the result to the event loop. Runs on the lane."""
