@@ -40,6 +40,7 @@ FOUND_BY_SEED = {
     "resolve_judges_an_open_segment": 33,
     "unknown_called_not_written": 253,
     "expect_seq_not_checked": 0,
+    "lone_append_beside_others": 21,
     "repeat_written_again": 25,
     "ack_before_sync": 1,
     "fenced_node_takes_blocks": 10,

@@ -53,6 +53,7 @@ class Hub:
         self._events: dict[str, asyncio.Event] = {}
         self.dirty: set[str] = set()  # names of logs with something to seal, trim or collect
         self.has_work = asyncio.Event()
+        self.readers: dict[str, int] = {}  # the number of open readers, by log id
 
     def moved(self, log_id: str) -> None:
         """The manifest of the log changed."""
@@ -63,6 +64,12 @@ class Hub:
     def changed(self, log_id: str) -> asyncio.Event:
         """Set at the next ``moved``; one event serves all who wait."""
         return self._events.setdefault(log_id, asyncio.Event())
+
+    def count_reader(self, log_id: str, change: int) -> None:
+        """Count a reader of the log that starts (+1) or ends (-1)."""
+        count = self.readers.pop(log_id, 0) + change
+        if count:
+            self.readers[log_id] = count
 
     def work(self, name: str) -> None:
         """The log ``name`` has something for the background worker."""

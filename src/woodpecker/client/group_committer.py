@@ -17,21 +17,17 @@ from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
 from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
-from woodpecker.codec.block import Block, PackedBlock
+from woodpecker.client.writer_errors import error_of_stranded, error_of_unsent, leaves_doubt
+from woodpecker.client.writer_metrics import WriterMetrics
+from woodpecker.codec.block import Block, BlockHeader, PackedBlock
 from woodpecker.core.batcher import may_cut
 from woodpecker.core.ids import NO_BLOCK
+from woodpecker.core.lone_append import LoneStreak
 from woodpecker.core.manifest import End
 from woodpecker.core.timestamps import raised
-from woodpecker.errors import (
-    Closed,
-    Fenced,
-    LogEnded,
-    NotWritten,
-    OutcomeUnknown,
-    WoodpeckerError,
-)
+from woodpecker.errors import Closed, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.base import SILENT
-from woodpecker.observability.names import Counter, Event, Gauge, Histogram
+from woodpecker.observability.names import Counter, Event
 from woodpecker.segments.base import SegmentWriter
 
 BLOCK_OVERHEAD_BYTES = 8192  # header and padding of one more block
@@ -68,6 +64,8 @@ class GroupCommitter:
         self._shut: WoodpeckerError | None = None
         self.doubts: list[Doubt] = []
         self.is_kicked = False
+        self.streak = LoneStreak()
+        self._metrics = None if env.observer is SILENT else WriterMetrics(env)
         self._roller = SegmentRoller(self)
         self._in_flight: deque[InFlight] = deque()
         self._last_timestamp_us = manifest.timestamp_us
@@ -109,10 +107,21 @@ class GroupCommitter:
         Raises: NotWritten, Overloaded: the segment's store has no space for it.
         """
         queue, size = self.queue, len(payload)
-        if self._shut is not None or queue.has_waiters or queue.drafts:
+        if self._shut is not None or not queue.admits_plain(size):
             return False
         self.reserve(size)
-        return queue.begin_plain(size) and queue.put_plain(payload, future)
+        queue.begin_plain()
+        return queue.put_plain(payload, future)
+
+    def is_idle(self) -> bool:
+        """Whether no block is in flight, and one would be sent at once however small it is."""
+        segment = self.chain.current
+        return (
+            not (self._in_flight or self._roller.is_stopped or self.pacer.may_wait)
+            and self._shut is None
+            and segment is not None
+            and segment.slots > 0
+        )
 
     def kick(self) -> None:
         """Schedule one call of ``run`` for the end of this iteration of the event loop."""
@@ -141,15 +150,28 @@ class GroupCommitter:
                 return
             now_ms = self.env.runtime.monotonic_ms()
             self._send(queue.pop(), now_ms)
-            if not chain.is_young(now_ms):
-                self._roller.look_ahead()
+            self.look_ahead(now_ms)
+
+    def look_ahead(self, now_ms: float) -> None:
+        """Roll the segment, or prepare to, if the block that was just sent makes that due."""
+        if not self.chain.is_young(now_ms):
+            self._roller.look_ahead()
 
     def _send(self, draft: Pending, now_ms: float) -> None:
         """Pack a draft into the next block and hand it to the segment."""
         block = self._pack(draft)
         if block is None:
             return
-        self._last_timestamp_us = max(self._last_timestamp_us, block.last_timestamp_us)
+        sent = self.track(draft, block, now_ms)
+        try:
+            future = self.submit(block, now_ms)
+        except BaseException as error:
+            self.fail_on_bug(sent, error)
+            raise
+        self.follow(sent, future)
+
+    def track(self, draft: Pending, block: PackedBlock, now_ms: float) -> InFlight:
+        """Count a block as in flight."""
         sent = InFlight(
             draft=draft,
             block=block,
@@ -158,25 +180,36 @@ class GroupCommitter:
             facts=Block.parse(block.buffer).facts() if block.header.has_facts else None,
         )
         self._in_flight.append(sent)
+        return sent
+
+    def submit(self, block: PackedBlock, now_ms: float) -> asyncio.Future[None]:
+        """Hand the next block to the segment. If this raises, call ``fail_on_bug``."""
+        # No block is older than the one before it: see ``block_time_us`` and ``_pack``.
+        self._last_timestamp_us = block.last_timestamp_us
         self.pacer.sent(now_ms)
-        try:
-            future = self.chain.submit(block)
-        except BaseException as error:
-            self._in_flight.remove(sent)
-            self._failed(sent, self.broken(error))
-            raise
+        return self.chain.submit(block)
+
+    def fail_on_bug(self, sent: InFlight, error: BaseException) -> None:
+        """End the writer because submitting a block raised ``error``."""
+        self._in_flight.remove(sent)
+        self._failed(sent, self.broken(error))
+
+    def follow(self, sent: InFlight, future: asyncio.Future[None]) -> None:
+        """Handle the result of a submitted block, now or when it arrives."""
         if future.done():
             self._answered(sent, future)
         else:
             future.add_done_callback(partial(self._answered, sent))
             self._show_levels()
 
+    def block_time_us(self) -> int:
+        """Return the timestamp for entries that take the time of their block."""
+        return max(self.env.runtime.now_us(), self._last_timestamp_us)
+
     def _pack(self, draft: Pending) -> PackedBlock | None:
         """Pack a draft into a block. Return None if that failed and ended the writer."""
-        time_us = self._last_timestamp_us
         # A block without entries must not advance the timestamps of later entries.
-        if draft.payloads:
-            time_us = max(self.env.runtime.now_us(), time_us)
+        time_us = self.block_time_us() if draft.payloads else self._last_timestamp_us
         try:
             if draft.timestamps is not None:
                 draft.timestamps = raised(draft.timestamps, self._last_timestamp_us)
@@ -220,14 +253,15 @@ class GroupCommitter:
             raise error  # a bug must not be swallowed
 
     def _acknowledge(self, sent: InFlight) -> None:
-        self.visible = sent.block.header.end_seq
         self.queue.release(sent.draft)
+        self.made_durable(sent.block.header, sent.draft.payload_bytes, sent.sent_ms)
+        self.streak.acknowledged(
+            is_alone=sent.block.header.count == 1 and not (self._in_flight or self.queue.drafts),
+            took_ms=self.env.runtime.monotonic_ms() - sent.sent_ms,
+        )
         sent.draft.resolve()
         if sent.facts is not None:
             self.sessions.acknowledged(sent.draft.batches, sent.facts)
-        if self.env.observer is not SILENT:
-            self._observe(sent)
-            self._show_levels()
         if self.queue.has_waiters:
             self.room.let_in()
         if self._drained is not None and not self._in_flight:
@@ -235,42 +269,27 @@ class GroupCommitter:
         if self.queue.drafts:
             self.kick()
 
-    def _observe(self, sent: InFlight) -> None:
-        kind, observer = str(self.chain.kind), self.env.observer
-        size_bytes = sent.block.header.size_bytes
-        observer.count(Counter.APPENDS, sent.block.header.count, kind=kind)
-        observer.count(Counter.APPENDED_BYTES, sent.draft.payload_bytes, kind=kind)
-        observer.count(Counter.BLOCKS, kind=kind)
-        observer.count(Counter.BLOCK_BYTES, size_bytes, kind=kind)
-        observer.observe(Histogram.BLOCK_SIZE, size_bytes, kind=kind)
-        latency_ms = self.env.runtime.monotonic_ms() - sent.sent_ms
-        observer.observe(Histogram.APPEND_LATENCY, latency_ms, kind=kind)
+    def made_durable(self, header: BlockHeader, payload_bytes: int, sent_ms: float) -> None:
+        """Record that the next block in order is durable."""
+        self.visible = header.end_seq
+        if self._metrics is not None:
+            took_ms = self.env.runtime.monotonic_ms() - sent_ms
+            self._metrics.count_block(str(self.chain.kind), header, payload_bytes, took_ms)
+            self._show_levels()
 
     def _show_levels(self) -> None:
         """Report this writer's share of the gauges, which is zero once it is closed."""
-        if self.env.observer is SILENT:
-            return
-        levels, is_open = self.env.levels, not self._is_gone
-        levels.put(self, Gauge.OPEN_WRITERS, int(is_open))
-        levels.put(self, Gauge.QUEUE_BYTES, self.queue.taken_bytes if is_open else 0)
-        in_flight = len(self._in_flight) if is_open else 0
-        levels.put(self, Gauge.IN_FLIGHT_BLOCKS, in_flight, kind=str(self.chain.kind))
+        if self._metrics is not None:
+            levels = (
+                (0, 0, 0) if self._is_gone else (1, self.queue.taken_bytes, len(self._in_flight))
+            )
+            self._metrics.show_levels(str(self.chain.kind), *levels)
 
     def _failed(self, sent: InFlight, cause: WoodpeckerError) -> None:
         """Fail one block's entries and end the writer. Other blocks get their own results."""
         self.queue.release(sent.draft)
-        is_unknown = isinstance(cause, OutcomeUnknown) or (
-            isinstance(cause, Fenced) and cause.outcome == "unknown"
-        )
-        if is_unknown:
-            header = sent.block.header
-            doubt = Doubt(
-                first_seq=header.base_seq,
-                count=header.count,
-                segment_id=header.segment_id,
-                segment_seq=sent.segment_seq,
-            )
-            self.doubts.append(doubt)
+        if leaves_doubt(cause):
+            self.doubts.append(sent.doubt())
         sent.draft.fail(cause)
         self.end(cause)
 
@@ -284,7 +303,7 @@ class GroupCommitter:
             self._dropped_count = self.queue.next_seq - self.visible
         else:
             self.env.senders.discard(self)  # the callers get an error, so no warning is needed
-        refusal = self.not_handed_over(cause)
+        refusal = error_of_unsent(self.name, cause)
         self.shut = self.shut or refusal
         is_fenced = isinstance(cause, Fenced)
         if is_fenced:
@@ -303,19 +322,6 @@ class GroupCommitter:
         self.queue.refuse_all(error)
         self.sessions.rewind(sent.facts for sent in self._in_flight if sent.facts is not None)
         self.room.let_in()
-
-    def not_handed_over(self, cause: WoodpeckerError) -> WoodpeckerError:
-        """Build the error for an entry that was still unsent when ``cause`` ended the writer."""
-        if isinstance(cause, Fenced):
-            return Fenced(str(cause), outcome="not_written")
-        if isinstance(cause, (LogEnded, Closed)):
-            return cause
-        error = NotWritten(
-            f"log {self.name!r}: not sent, because this writer has ended: {cause}; open a new "
-            "writer"
-        )
-        error.retryable = False  # a retry on this writer can never succeed
-        return error
 
     # --- waiting ---
 
@@ -377,12 +383,7 @@ class GroupCommitter:
 
     def fail_stranded(self, blocks: Sequence[InFlight], cause: WoodpeckerError) -> None:
         """Fail stranded blocks with an unknown outcome, as their segment may not be closed."""
-        if isinstance(cause, Fenced):
-            cause = Fenced(str(cause), outcome="unknown")
-        elif not isinstance(cause, OutcomeUnknown):
-            cause = OutcomeUnknown(
-                f"{cause}; ask writer.resolve() what became of the entries that were sent"
-            )
+        cause = error_of_stranded(cause)
         self._in_flight.clear()
         for sent in blocks:
             self._failed(sent, cause)
@@ -399,10 +400,10 @@ class GroupCommitter:
         if self.error is None and self.chain.current is not self._segment:
             self._segment = self.chain.current
             self._take_options()
-            if self.queue.drafts:
+            if self.queue.drafts and self._segment is not None:
                 try:
                     # These entries reserved their space in the previous segment.
-                    self.chain.reserve(self.queue.taken_bytes)
+                    self._segment.reserve(self.queue.taken_bytes)
                 except NotWritten as error:
                     self.refuse_waiting(error)
         self.room.let_in()
@@ -425,7 +426,9 @@ class GroupCommitter:
         Raises: NotWritten: there is no space. Nothing was changed.
         """
         slack = self.queue.cut_bytes + BLOCK_OVERHEAD_BYTES * (1 + len(self.queue.drafts))
-        self.chain.reserve(self.queue.taken_bytes + size_bytes + slack)
+        segment = self.chain.current
+        if segment is not None:
+            segment.reserve(self.queue.taken_bytes + size_bytes + slack)
 
     @property
     def epoch(self) -> int:

@@ -23,6 +23,16 @@ class InFlight(Struct, kw_only=True, eq=False):
     facts: BlockFacts | None  # what the block changes in the register, if anything
     is_stranded: bool = False  # its segment is being closed as a stranger would: no answer counts
 
+    def doubt(self) -> Doubt:
+        """Return what ``resolve`` needs to find this block's entries later."""
+        header = self.block.header
+        return Doubt(
+            first_seq=header.base_seq,
+            count=header.count,
+            segment_id=header.segment_id,
+            segment_seq=self.segment_seq,
+        )
+
 
 class Doubt(Struct, frozen=True, kw_only=True):
     """Entries of unknown outcome, and the segment they were packed for."""

@@ -128,20 +128,38 @@ class Queue:
         self._add_future(future)
         return True
 
-    def begin_plain(self, payload_bytes: int) -> bool:
-        """Open the fast path on an empty queue for one entry. False means use ``put``."""
+    def admits_plain(self, payload_bytes: int) -> bool:
+        """Whether the queue is empty and one plain entry of this size needs no other checks."""
         size = payload_bytes + ENTRY_OVERHEAD_BYTES
-        if (
-            self.drafts
-            or self.has_waiters
-            or self.policy not in _WITHOUT_STAMPS
-            or size > min(self.cut_bytes, self.max_bytes - self._bytes)
-        ):
-            return False
+        return (
+            not (self.drafts or self.has_waiters)
+            and self.policy in _WITHOUT_STAMPS
+            and size <= self.cut_bytes
+            and size <= self.max_bytes - self._bytes
+        )
+
+    def begin_plain(self) -> None:
+        """Open the fast path for an entry that ``admits_plain`` has accepted."""
         self._filling = Pending(self._next_seq, self._now_ms(), self.last_timestamp_us)
         self.drafts.append(self._filling)
         self._open_quick_way()
-        return True
+
+    def skip_seq(self) -> None:
+        """Use up the next seq for an entry that ``admits_plain`` accepted and that is not queued."""
+        self._next_seq += 1
+
+    def draft_of_skipped(
+        self, payload: bytes, future: asyncio.Future[Result], now_ms: float
+    ) -> Pending:
+        """Return a draft for the entry of the last ``skip_seq``, as if ``pop`` had removed it."""
+        seq = self._next_seq - 1
+        draft = Pending(seq, now_ms, self.last_timestamp_us)
+        draft.payloads.append(payload)
+        draft.payload_bytes = len(payload)
+        draft.queued_bytes = len(payload) + ENTRY_OVERHEAD_BYTES
+        draft.attach(future, seq)
+        self._bytes += draft.queued_bytes
+        return draft
 
     def settle(self) -> None:
         """Update the seqs and byte counts for the entries that arrived on the fast path."""

@@ -27,11 +27,15 @@ class TailWait:
         self._look_ms = FIRST_LOOK_MS
         self._look_at_ms = 0.0
         self._moved = False
+        self._is_counted = False
         self._watches: list[asyncio.Task[None]] = []
 
     def before_look(self) -> None:
         """The manifest is about to be read: what moves from now on counts."""
         self._hub_event = self._env.hub.changed(self._log_id)
+        if not self._is_counted:
+            self._is_counted = True
+            self._env.hub.count_reader(self._log_id, +1)
 
     async def looked(self, version: str | None) -> None:
         """The manifest was read at ``version``."""
@@ -70,6 +74,9 @@ class TailWait:
 
     async def close(self) -> None:
         """Stop all watching."""
+        if self._is_counted:
+            self._is_counted = False
+            self._env.hub.count_reader(self._log_id, -1)
         await self._stop_watching()
 
     async def _wait_source(self, source: BlockSource | None, seq: int, left_ms: float) -> None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.takeover import TakenOver
-from woodpecker.codec.block import PackedBlock, pack
+from woodpecker.codec.block import PackedBlock, pack, pack_one
 from woodpecker.core.batcher import Draft
 from woodpecker.core.commands import CloseSegment, OpenSegment
 from woodpecker.core.costs import budget
@@ -125,11 +125,6 @@ class SegmentChain:
 
     # --- writing ---
 
-    def reserve(self, size_bytes: int) -> None:
-        """Reserve space for ``size_bytes`` beyond what was submitted. Raises: NotWritten."""
-        if self._open is not None:
-            self._open.writer.reserve(size_bytes)
-
     def pack(self, draft: Draft, *, base_timestamp_us: int, lac: int) -> PackedBlock:
         """Make the next block of the open segment."""
         at = self._open
@@ -147,6 +142,15 @@ class SegmentChain:
             facts_before=at.has_facts,
             allocate=at.writer.allocate,
         )
+
+    def pack_one(self, payload: bytes, seq: int, time_us: int) -> PackedBlock:
+        """Make an uncompressed block of one plain entry, when all earlier entries are durable."""
+        at, owner = self._open, self.owner
+        assert at is not None
+        return pack_one(
+            payload, owner.log_id, at.segment.id, owner.epoch, at.blocks, seq, time_us,
+            at.prev_digest, at.has_facts,
+        )  # fmt: skip
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
         """Submit a block to the open segment and record it as the segment's last block."""

@@ -16,6 +16,7 @@ from typing import Any, Self
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
 from woodpecker.client.group_committer import GroupCommitter
+from woodpecker.client.lone_append import LoneAppender
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Result, as_payload, columns_of, cost_of
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers
@@ -51,6 +52,8 @@ class LogWriter:
         self._committer = GroupCommitter(env, name, taken)
         self._queue = self._committer.queue
         self._put_plain = self._queue.put_plain
+        self._streak = self._committer.streak
+        self._append_alone = LoneAppender(self._committer).append
         self._new_future: Callable[[], asyncio.Future[Any]]
         # ``partial`` creates the future without the cost of a Python frame.
         self._new_future = partial(asyncio.Future, loop=self._committer.loop)
@@ -84,6 +87,10 @@ class LogWriter:
         Cancellation: the entry may still become durable; the writer stays usable.
         """
         if headers is None and timestamp_us is None and expect_seq is None:
+            if self._streak.is_established and type(payload) is bytes:
+                outcome = self._append_alone(payload)
+                if outcome is not None:
+                    return outcome if isinstance(outcome, int) else await outcome
             future = self._submit_plain(payload)
             if future is not None:
                 quick: int = await future

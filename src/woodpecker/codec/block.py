@@ -30,7 +30,7 @@ from woodpecker.codec.header import (
     parse_header,
     verify_digest,
 )
-from woodpecker.codec.packing import Allocate, PackedBlock, pack
+from woodpecker.codec.packing import Allocate, PackedBlock, pack, pack_one
 from woodpecker.codec.splitting import split
 from woodpecker.core.batcher import BatchMark
 from woodpecker.core.register import BlockFacts, Control, ProducerBatch
@@ -50,6 +50,7 @@ __all__ = [
     "Buffer",
     "PackedBlock",
     "pack",
+    "pack_one",
     "parse_header",
     "verify_digest",
 ]

@@ -80,7 +80,6 @@ class BlockHeader(Struct, frozen=True, gc=False):
 
 def seal_header(
     buffer: memoryview,
-    *,
     log_id: str,
     segment_id: int,
     epoch: int,

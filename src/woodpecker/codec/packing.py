@@ -92,22 +92,29 @@ def pack(
     timestamps = draft.timestamps
     first_us = timestamps[0] if timestamps else base_timestamp_us
     header = seal_header(
-        buffer,
-        log_id=log_id,
-        segment_id=segment_id,
-        epoch=epoch,
-        number=number,
-        base_seq=draft.base_seq,
-        count=count,
-        base_timestamp_us=first_us,
-        lac=lac,
-        flags=flags,
-        column_bytes=column_bytes,
-        raw_body_bytes=raw_bytes,
-        prev_digest=prev_digest,
-    )
+        buffer, log_id, segment_id, epoch, number, draft.base_seq, count, first_us, lac, flags,
+        column_bytes, raw_bytes, prev_digest,
+    )  # fmt: skip
     last_us = timestamps[-1] if timestamps else first_us
     return PackedBlock(header=header, buffer=buffer.toreadonly(), last_timestamp_us=last_us)
+
+
+def pack_one(
+    payload: bytes, log_id: str, segment_id: int, epoch: int, number: int, seq: int,
+    timestamp_us: int, prev_digest: bytes, facts_before: bool,  # noqa: FBT001  keywords cost time
+) -> PackedBlock:  # fmt: skip
+    """Return what ``pack`` makes of one small plain entry, uncompressed, with a LAC of ``seq - 1``.
+
+    Raises: InvalidRequest: a field is out of range.
+    """
+    size = len(payload)
+    buffer = memoryview(bytearray(_NO_HEADER + size.to_bytes(4, "little") + payload))
+    flags = FACTS_BEFORE if facts_before else 0
+    header = seal_header(
+        buffer, log_id, segment_id, epoch, number, seq, 1, timestamp_us, seq - 1, flags, 0,
+        4 + size, prev_digest,
+    )  # fmt: skip
+    return PackedBlock(header=header, buffer=buffer.toreadonly(), last_timestamp_us=timestamp_us)
 
 
 def _columns(draft: Draft) -> tuple[list[bytes], int]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from types import ModuleType
 
-from woodpecker.core import fence_walk, retention
+from woodpecker.core import fence_walk, lone_append, retention
 from woodpecker.metadata import history
 
 TINY = (
@@ -15,17 +16,19 @@ TINY = (
     (history, "REGISTER_INLINE_BYTES", 64),
     (fence_walk, "AHEAD", 3),
 )
+# Appends then skip the queue after any lone block, however slow the simulated store is.
+LONE = ((lone_append, "STREAK_BLOCKS", 1), (lone_append, "QUICK_MS", 1e9))
 
 
 @contextmanager
-def tiny(*, when: bool) -> Iterator[None]:
-    """Small limits inside the block."""
-    before = [getattr(module, name) for module, name, _ in TINY]
+def changed(limits: Sequence[tuple[ModuleType, str, float]], *, when: bool) -> Iterator[None]:
+    """Apply ``limits`` inside the block."""
+    before = [getattr(module, name) for module, name, _ in limits]
     try:
         if when:
-            for module, name, value in TINY:
+            for module, name, value in limits:
                 setattr(module, name, value)
         yield
     finally:
-        for (module, name, _), value in zip(TINY, before, strict=True):
+        for (module, name, _), value in zip(limits, before, strict=True):
             setattr(module, name, value)

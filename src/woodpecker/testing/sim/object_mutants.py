@@ -376,6 +376,14 @@ def expect_seq_not_checked() -> Patches:
     return [(writer.LogWriter, "_check_expected", lambda self, expect_seq: None)]
 
 
+@mutant("an append skips the queue only while no block is in flight", "object")
+def lone_append_beside_others() -> Patches:
+    def is_idle(self: Any) -> bool:
+        return self.shut is None and self.chain.current is not None
+
+    return [(group_committer.GroupCommitter, "is_idle", is_idle)]
+
+
 @mutant("a repeated batch of a producer has the first one's result", "object")
 def repeat_written_again() -> Patches:
     def forget(self: Any, mark: Any) -> None:

@@ -48,6 +48,7 @@ class Plan:
         active_s: how long faults strike. strikes: those that do, every ``strike_s`` on average.
         options: of the logs. interleave: processes take turns by chance. tiny: limits that only long
         logs reach (pages) are small. page_objects: of a listing.
+        lone: writers mostly make single appends, many of which skip the queue.
         pace_ms, care_ms: pauses between calls of a writer's task and between the acts of a carer.
         nodes, node_strikes, disk_bytes, net_ms, sync_ms: of kind quorum.
         long_stop_s: how long a process is stopped that others take for dead.
@@ -73,6 +74,7 @@ class Plan:
     clocks_wrong: bool = False
     interleave: bool = True
     tiny: bool = False
+    lone: bool = False
     page_objects: int = 1000
     background: bool = True
     producers: bool = False
@@ -114,7 +116,16 @@ def draw(seed: int, kind: str = "any") -> Plan:
         THEMES[plan.theme](plan, rng)
     if plan.kind == "quorum":
         _on_nodes(plan, rng)
+    if rng.random() < 0.12:
+        _lone(plan, rng)
     return plan
+
+
+def _lone(plan: Plan, rng: random.Random) -> None:
+    """Leave out what keeps appends in the queue, so that the straight path meets the faults."""
+    plan.lone, plan.tasks, plan.calls = True, rng.choice((1, 1, 2)), max(20, plan.calls)
+    plan.options |= {"linger_ms": 0, "compression": "none"}
+    plan.options["segment_max_blocks"] = max(8, plan.options["segment_max_blocks"])
 
 
 def _on_nodes(plan: Plan, rng: random.Random) -> None:

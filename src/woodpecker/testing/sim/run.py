@@ -65,7 +65,11 @@ def run_seed(
     plan = draw(seed, kind)
     result = Result(seed=seed)
     rng = random.Random(f"loop {seed}") if plan.interleave else None
-    with simulated_loop(rng) as loop, limits.tiny(when=plan.tiny):
+    with (
+        simulated_loop(rng) as loop,
+        limits.changed(limits.TINY, when=plan.tiny),
+        limits.changed(limits.LONE, when=plan.lone),
+    ):
         trace = None if write is None else Trace(loop.time, write)
         world = World(loop, seed, trace)
         world.say("plan", str(plan))

@@ -91,7 +91,7 @@ class WriterRole(Role):
         for _ in range(self.plan.calls):
             if writer.ended_by is not None or self.machine.is_over:
                 return
-            (way,) = self.rng.choices(ways, (40, 20, 20, 15, 5))
+            (way,) = self.rng.choices(ways, (300 if self.plan.lone else 40, 20, 20, 15, 5))
             await way(writer)
             if self.rng.random() < 0.05:
                 await self._flush(writer)
