@@ -28,6 +28,7 @@ PARTS = (
     "lone",
     "bulk",
     "channel",
+    "distant_kafka",
 )
 RESULT = "result.json"
 

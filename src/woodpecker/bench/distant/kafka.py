@@ -1,0 +1,196 @@
+"""A Kafka producer on the model of the distant bucket. The broker is the product's, without sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from itertools import cycle
+
+from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.errors import Unavailable
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.connection import KafkaConnection
+from woodpecker.kafka.context import BrokerAddress, RequestContext
+from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.session import Session
+from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.frames import SIZE, write_request
+from woodpecker.kafka.wire.oversized import PRODUCE
+from woodpecker.kafka.wire.records_api import (
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+    ProduceTopic,
+)
+from woodpecker.kafka.wire.tables import Part, decode
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.standalone import NAME, settings_for
+from woodpecker.streaming.transport.memory import MemoryNetwork
+
+TOPIC, PARTITIONS = "load", 32
+VERSION = APIS[PRODUCE].last
+BATCH_BYTES = 128 << 10
+WARM_UP_S = 2.0  # in which the window opens
+
+
+class Producer(asyncio.Transport):
+    """Sends one batch a request as librdkafka does, and is the transport of its own connection.
+
+    Attributes:
+        latencies: for each acknowledged request, the seconds since the broker began to read it.
+    """
+
+    def __init__(self, connection: KafkaConnection) -> None:
+        super().__init__({"socket": self})
+        self.latencies: list[float] = []
+        self._loop = asyncio.get_running_loop()
+        self._connection = connection
+        self._sent_at: deque[float] = deque()
+        self._is_read = asyncio.Event()
+        self._problem = ""
+        self._is_read.set()
+        connection.connection_made(self)
+
+    async def send(self, frame: bytes) -> None:
+        """Send a request as soon as the broker reads. Raises: Unavailable: one has failed."""
+        await self._is_read.wait()
+        if self._problem:
+            raise Unavailable(f"the Kafka producer on the model has failed: {self._problem}")
+        self._sent_at.append(self._loop.time())
+        rest = memoryview(frame)
+        while rest:
+            buffer = self._connection.get_buffer(-1)
+            size = min(len(buffer), len(rest))
+            buffer[:size], rest = rest[:size], rest[size:]
+            self._connection.buffer_updated(size)
+
+    def writelines(self, list_of_data: Iterable[Part]) -> None:
+        """Take responses from the broker, which writes only whole ones."""
+        rest = memoryview(b"".join(list_of_data))
+        while rest:
+            end = SIZE.size + SIZE.unpack_from(rest)[0]
+            (topic,) = decode(ProduceResponse, VERSION, rest[8:end]).responses
+            (result,) = topic.partition_responses
+            if result.error_code:
+                self._problem = f"error {result.error_code}: {result.error_message}"
+            self.latencies.append(self._loop.time() - self._sent_at.popleft())
+            rest = rest[end:]
+
+    def setsockopt(self, *_: int) -> None:
+        """Ignore the options that the broker sets on a client's socket."""
+
+    def pause_reading(self) -> None:
+        self._is_read.clear()
+
+    def resume_reading(self) -> None:
+        self._is_read.set()
+
+    def is_closing(self) -> bool:
+        return bool(self._problem)
+
+    def close(self) -> None:
+        self._problem = self._problem or "the broker has closed the connection"
+        self._is_read.set()
+        self._loop.call_soon(self._connection.connection_lost, None)
+
+
+class _NoBrokers:
+    """Stands in for the list of brokers, for which the producer never asks."""
+
+    cluster_id = "model"
+
+    def all(self, listener: str) -> Sequence[BrokerAddress]:
+        return ()
+
+    async def answers(self, node: str) -> bool:
+        return True
+
+
+@asynccontextmanager
+async def producer_on(bucket: ModelBucket) -> AsyncIterator[Producer]:
+    """Start a standalone service with default settings and one topic, and connect a producer."""
+    runtime, network = bucket.runtime, MemoryNetwork(bucket.runtime)
+    async with AsyncExitStack() as stack:
+        store = await stack.enter_async_context(bucket.connect())
+        roles, settings = Roles(coordinator=True, node=NAME), settings_for(store)
+        member = Member(store, network.dialer(NAME), roles, address=NAME, settings=settings)
+        stack.push_async_callback(network.serve(NAME, member.services).close)
+        stack.push_async_callback(member.stop)
+        await member.start()
+        assert member.node is not None
+        client = StreamingClient(network.dialer("client"), [NAME], runtime=runtime)
+        env = (await stack.enter_async_context(client))._env  # noqa: SLF001  as the role has it
+        records = StreamRecords(store.environment.catalog.store, runtime)
+        groups = LedGroups(member.node, records, env.routing.owner, partial(ask_home, env))
+        context = RequestContext(
+            session=Session(listener="", host=""),
+            runtime=runtime,
+            topics=ChannelTopics(env),
+            partitions=LedPartitions(member.node, records),
+            groups=groups,
+            coordinator=Coordinator(runtime, groups),
+            brokers=_NoBrokers(),
+            authorizer=member.authorizer,
+        )
+        await context.topics.create(TOPIC, PARTITIONS, {})
+        for index in range(PARTITIONS):
+            await context.partitions.open(TOPIC, index)
+        server = KafkaServer(runtime)
+        stack.push_async_callback(server.close)
+        await server.serve(context)
+        yield Producer(server._connect(""))  # noqa: SLF001  the model has no sockets
+
+
+def requests_of(value_bytes: int) -> Iterable[bytes]:
+    """Return endless requests with one record each, for each partition in turn."""
+    data = pack([Record(0, 0, b"key", bytes(value_bytes))], base_offset=0)
+    frames = []
+    for index in range(PARTITIONS):
+        topic = ProduceTopic(
+            name=TOPIC, partition_data=[ProducePartition(index=index, records=data)]
+        )
+        request = ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
+        frames.append(write_request(PRODUCE, VERSION, index, "model", request))
+    return cycle(frames)
+
+
+async def flood_mb_s(
+    bucket: ModelBucket, *, seconds: float, batch_bytes: int = BATCH_BYTES
+) -> float:
+    """Send as fast as the broker reads, and return the rate of acknowledgements."""
+
+    async def flood() -> None:
+        for frame in requests_of(batch_bytes):
+            await producer.send(frame)
+
+    async with producer_on(bucket) as producer:
+        flooding = asyncio.create_task(flood())
+        try:
+            await asyncio.sleep(WARM_UP_S)
+            before = len(producer.latencies)
+            await asyncio.sleep(seconds)
+            if flooding.done():
+                flooding.result()
+            return (len(producer.latencies) - before) * batch_bytes / 1e6 / seconds
+        finally:
+            await cancel_and_wait(flooding)
+
+
+async def steady_latencies(bucket: ModelBucket, *, seconds: float, rate: float) -> list[float]:
+    """Send ``rate`` messages of 1 KiB a second, and return the seconds until their responses."""
+    async with producer_on(bucket) as producer:
+        for _, frame in zip(range(round(seconds * rate)), requests_of(1024), strict=False):
+            await producer.send(frame)
+            await asyncio.sleep(1 / rate)
+        await asyncio.sleep(WARM_UP_S)
+        return producer.latencies
