@@ -8,7 +8,8 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.server.roles.journal_child import JournalChild, Word
+from woodpecker.server.child import Word
+from woodpecker.server.roles.journal_child import JournalChild
 
 
 class Metrics(BaseHTTPRequestHandler):
