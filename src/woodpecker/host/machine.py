@@ -38,6 +38,17 @@ def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
     return int(fields[11]) / _TICKS, int(fields[12]) / _TICKS
 
 
+def usable_cores(root: Path = Path("/")) -> int:
+    """Return how many cores this process may keep busy, given its affinity and its container."""
+    has_affinity = hasattr(os, "sched_getaffinity")
+    cores = len(os.sched_getaffinity(0)) if has_affinity else os.cpu_count() or 1
+    # Without a limit the quota is "max".
+    with suppress(OSError, ValueError):
+        quota_us, period_us = map(int, (root / "sys/fs/cgroup/cpu.max").read_text().split())
+        cores = min(cores, quota_us // period_us)
+    return max(1, cores)
+
+
 def interpreter_build() -> str:
     """Return ``optimised`` if Python was built with profile-guided optimisation, else ``plain``.
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 _FAMILY = re.compile(rb"# (?:HELP|TYPE) (\S+) ")
+JOURNAL = b'part="journal"'
 
 
 def tidy(page: bytes) -> bytes:
@@ -17,10 +19,23 @@ def joined(own: bytes, journal: bytes) -> bytes:
     first, second = _families(own), _families(journal)
     for name, lines in second.items():
         if name in first:
-            first[name] += [_labelled(line) for line in lines if not line.startswith(b"#")]
+            first[name] += [_labelled(line, JOURNAL) for line in lines if not line.startswith(b"#")]
         else:
             first[name] = lines
     return _text(first)
+
+
+def of_workers(pages: Sequence[bytes | None]) -> bytes:
+    """Return the workers' metrics as one page, labelled ``worker="1"`` and so on.
+
+    None stands for a worker that did not respond.
+    """
+    lines = [
+        line if line.startswith(b"#") else _labelled(line, b'worker="%d"' % number)
+        for number, page in enumerate(pages, start=1)
+        for line in (page or b"").splitlines()
+    ]
+    return tidy(b"\n".join(lines))
 
 
 def _families(page: bytes) -> dict[bytes, list[bytes]]:
@@ -39,9 +54,9 @@ def _text(families: dict[bytes, list[bytes]]) -> bytes:
     return b"\n".join(line for lines in families.values() for line in lines) + b"\n"
 
 
-def _labelled(sample: bytes) -> bytes:
+def _labelled(sample: bytes, label: bytes) -> bytes:
     name, brace, labels = sample.partition(b"{")
     if brace:
-        return name + b'{part="journal",' + labels
+        return name + b"{" + label + b"," + labels
     name, _, value = sample.partition(b" ")
-    return name + b'{part="journal"} ' + value
+    return name + b"{" + label + b"} " + value

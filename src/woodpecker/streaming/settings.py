@@ -62,13 +62,14 @@ class StreamSettings:
     broadcast_targets: int = 1000
     broadcast_payload_bytes: int = 64 << 10
     append_timeout_ms: int = 20_000  # of the writers of pchannels
+    workers: int = 1  # the nodes that start together with this process, including itself
     linger_ms: int = 0  # the time between the partial blocks of a busy log
     max_cost_per_month: int | None = None  # dollars for the requests of all nodes together
 
     @property
     def new_pchannels(self) -> int:
         """The number of pchannels that the first coordinator of a store creates."""
-        return self.pchannels or self.first_pchannels
+        return self.pchannels or self.first_pchannels * self.workers
 
 
 DEFAULTS = StreamSettings()

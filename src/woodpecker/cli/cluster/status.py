@@ -24,6 +24,7 @@ from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.durability import promise
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.streaming.core.workers import member_of
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
@@ -221,7 +222,10 @@ def _lines(found: dict[str, Any]) -> list[str]:
     members = found["members"]
     if not members:
         return ["No service runs on this store: start one with `woodpecker up`."]
-    count = f"{len(members)} member{'s' if len(members) > 1 else ''}"
+    names = {member_of(each["name"]) for each in members}
+    count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
+    if len(members) > len(names):
+        count += f" with {len(members)} workers"
     modes = " and ".join(found["modes"])
     lines = [
         ", ".join(
@@ -256,7 +260,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
 
 def _does(member: dict[str, Any]) -> str:
     if not member["answers"]:
-        return "away: start it again"
+        return "away: start it again" if member_of(member["name"]) == member["name"] else "away"
     return "leads" if member["leads"] else "serves"
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.core.node_state import node_state
+from woodpecker.streaming.core.workers import following_member
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
@@ -33,7 +34,8 @@ async def records(client: Client) -> list[NodeRecord]:
 
     env = client.environment
     found = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
-    return [stored.record for stored in found.values() if not stored.record.is_forgotten]
+    known = {name: each.record for name, each in found.items() if not each.record.is_forgotten}
+    return [following_member(record, known) for record in known.values()]
 
 
 async def pchannels(client: Client) -> list[PchannelRecord]:
@@ -134,12 +136,12 @@ async def drain(session: Session, client: Client, node: str, *, on: bool, wait: 
 
 
 async def forget(session: Session, client: Client, node: str) -> None:
-    """Remove the record of a node that is gone for good.
+    """Remove the record of a node that is gone for good, and those of its workers.
 
     Raises: NotFound; InvalidRequest: it lives; Unavailable, OutcomeUnknown.
     """
     from woodpecker.streaming.codec.records import NODES
-    from woodpecker.streaming.metadata.node_session import forget_node
+    from woodpecker.streaming.metadata.node_session import forget_node, forget_workers
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
@@ -158,6 +160,7 @@ async def forget(session: Session, client: Client, node: str) -> None:
         await forget_node(streams, seen.record, seen.version)
     except Conflict:
         raise InvalidRequest(lives) from None
+    await forget_workers(streams, node, above=1)
 
 
 async def _watch(admin: AdminClient, node: str) -> NodeInfo:

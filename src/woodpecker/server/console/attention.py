@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
+from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"
@@ -15,7 +16,8 @@ YES, NO = "yes", "no"
 
 def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     """Problems first."""
-    found = [need for node in state.nodes for need in _of_node(node)]
+    nodes = {node.node: node for node in state.nodes}
+    found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
     found += [need for record in journals for need in _of_journal(record)]
@@ -34,6 +36,19 @@ def open_to_all(address: str) -> Need:
 def is_served(info: PchannelInfo) -> bool:
     """Whether its channels can be written and read now."""
     return info.state == "assigned" and (info.status is None or info.status.state == "serving")
+
+
+def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterator[Need]:
+    """What is said of a member is not repeated for each of its workers."""
+    member = nodes.get(member_of(node.node), node)
+    if member is not node and member.is_alive and not node.is_alive:
+        yield Need(
+            level=NOTICE,
+            text=f"Worker {node.node} is not running. If it does not come back, see the log of {member.node}.",
+            command=f"woodpecker node show {node.node}",
+        )
+    elif member is node or not any(_of_node(member)):
+        yield from _of_node(node)
 
 
 def _of_node(node: NodeInfo) -> Iterator[Need]:

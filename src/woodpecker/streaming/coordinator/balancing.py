@@ -90,6 +90,10 @@ class Balancer:
         heard = len(self._membership.fit(self.level))
         if heard and self._first_node_ms is None:
             self._first_node_ms = now_ms
+        # Otherwise the first worker would open all logs, only to hand most of them over.
+        workers = self._settings.workers
+        if workers > max(1, heard) and now_ms - self._began_ms < FIRST_WAIT_MS:
+            return False
         nodes = self._membership.fleet.nodes.values()
         if any(record.term for record in records.values()):
             up = [node for node in nodes if node.record.is_up and not node.deserted]

@@ -22,6 +22,7 @@ from woodpecker.streaming.core.quotas import Use, together
 from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.workers import following_member
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
 from woodpecker.streaming.metadata.node_session import forget_node
 
@@ -98,8 +99,9 @@ class Membership:
         self._looked_ms = self._runtime.monotonic_ms()
         stored = await self._records.all(NODES)
         announced = await self._records.all_announced(NODES)
+        records = {name: item.record for name, item in stored.items()}
         seen = {
-            name: (item.record, item.version)
+            name: (following_member(item.record, records), item.version)
             for name, item in stored.items()
             if not item.record.is_forgotten
         }

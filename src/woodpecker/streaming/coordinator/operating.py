@@ -14,6 +14,7 @@ from woodpecker.streaming.core.assignment import HOLDING
 from woodpecker.streaming.core.fleet import Node, NodeHealth
 from woodpecker.streaming.core.records import NodeRecord, Owner, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import (
     ClusterState,
@@ -51,13 +52,12 @@ class Operations:
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
-        nodes = sorted(self._membership.fleet.nodes.items())
         return ClusterState(
             coordinator=self._address,
             epoch=self._epoch,
             features=self._balancer.level,
             bill=self._membership.bill(),
-            nodes=[self._node_info(name, node) for name, node in nodes],
+            nodes=list(self._node_infos().values()),
             pchannels=[
                 self._pchannel_info(record)
                 for _, record in sorted(self._assigner.records().items())
@@ -92,7 +92,7 @@ class Operations:
     async def drain(self, request: Drain) -> NodeInfo:
         """Ask for the node's pchannels to be moved; how far that is. Raises: Refused(NOT_FOUND)."""
         await self._change(request.node, lambda record: replace(record, draining=request.draining))
-        return self._node_info(request.node, self._membership.fleet.nodes[request.node])
+        return self._node_infos()[request.node]
 
     async def set_policy(self, request: SetPolicy) -> Done:
         """What a person wants of balancing. Raises: Unavailable, OutcomeUnknown: ask again."""
@@ -110,6 +110,19 @@ class Operations:
         await self._membership.look()
 
     # --- what is shown ---
+
+    def _node_infos(self) -> dict[str, NodeInfo]:
+        """Describe all nodes. Stopping a member stops its workers, so it waits for them too."""
+        nodes = sorted(self._membership.fleet.nodes.items())
+        found = {name: self._node_info(name, node) for name, node in nodes}
+        for name, worker in found.items():
+            member = found.get(member_of(name), worker)
+            if member is not worker and member.is_alive and not worker.safe_to_terminate:
+                waits = [member.waits_for, worker.waits_for if member.draining else ""]
+                found[member.node] = replace(
+                    member, safe_to_terminate=False, waits_for=", ".join(filter(None, waits))
+                )
+        return found
 
     def _node_info(self, name: str, node: Node) -> NodeInfo:
         """``safe_to_terminate``: no record names it, and it says itself that it holds nothing."""

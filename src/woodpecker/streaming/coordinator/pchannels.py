@@ -46,6 +46,7 @@ class Pchannels:
         self._is_fixed = context.settings.pchannels is not None
         self._adopt = adopt
         self._nodes = nodes
+        self._workers = context.settings.workers
         self._known: set[str] = set()
         self._shared = 0
         self._loaded = asyncio.Event()
@@ -84,7 +85,7 @@ class Pchannels:
         except TimeoutError:
             text = "the pchannels are still being loaded: try again"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500)) from None
-        missing = max(least, self._nodes()) - self._shared
+        missing = max(least, self._nodes(), self._workers) - self._shared
         target = min(len(self._known) + missing, MOST_PCHANNELS)
         if target <= len(self._known):
             return False

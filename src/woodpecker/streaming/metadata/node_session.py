@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.errors import Conflict
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.core.workers import INFIX, split_name
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
@@ -125,3 +127,16 @@ async def forget_node(records: StreamRecords, record: NodeRecord, version: str) 
     if not await records.remove(key, expect=version):
         gone = replace(record, is_up=False, address="", draining=False, frozen=False)
         await records.put(key, gone, expect=version)
+
+
+async def forget_workers(records: StreamRecords, member: str, *, above: int) -> None:
+    """Remove the records of a member's workers with higher numbers, which it no longer runs.
+
+    Raises: OutcomeUnknown, Unavailable.
+    """
+    for stored in await records.page(NODES, prefix=member + INFIX):
+        owner, number = split_name(stored.record.node)
+        if owner == member and number > above and not stored.record.is_forgotten:
+            # A worker that is still shutting down keeps its record, which expires after a day.
+            with suppress(Conflict):
+                await forget_node(records, stored.record, stored.version)
