@@ -39,6 +39,8 @@ class Swap(Generic[State]):
             version has moved. An error that it raises ends the change.
         what: names the record in error messages.
         seen: what ``read`` would return, if the caller has just read or written the record.
+        has_lost_reply: whether the reply to any write was lost. That write may have taken effect,
+            even if the state that ``decide`` sees no longer shows it.
     """
 
     store: MetadataStore
@@ -49,6 +51,7 @@ class Swap(Generic[State]):
     what: str
     seen: tuple[State, str | None] | None = None
     timeout_ms: int = CHANGE_TIMEOUT_MS
+    has_lost_reply: bool = False
     # A write that may have taken effect, or still may, and the version that it expects.
     _in_doubt: tuple[Write[State], str | None] | None = None
 
@@ -94,5 +97,5 @@ class Swap(Generic[State]):
         except Conflict:
             return None
         except OutcomeUnknown:
-            self._in_doubt = (write, expect)
+            self._in_doubt, self.has_lost_reply = (write, expect), True
             raise

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 from woodpecker.codec import keys, records
 from woodpecker.codec.records import Cursor
-from woodpecker.errors import Conflict, InvalidRequest
+from woodpecker.errors import Conflict, Fenced, InvalidRequest, OutcomeUnknown
 from woodpecker.metadata.base import MetadataStore, Record
 from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime
@@ -64,7 +64,8 @@ class Cursors:
         """Write what ``decide`` makes of the present cursor; return the cursor as it then stands.
 
         After a lost reply the nonce that is read back tells whether the write took effect.
-        Raises: as ``Swap.run``, and what ``decide`` raises.
+        Raises: as ``Swap.run``, and what ``decide`` raises. Its Fenced and Conflict report an
+        unknown outcome if a write may have taken effect before somebody else replaced it.
         """
         self._check_writable()
         sent: Cursor | None = None
@@ -82,14 +83,23 @@ class Cursors:
             sent = self._stamped(wanted)
             return Write(sent, records.encode_cursor(sent))
 
-        cursor, version = await Swap(
+        swap = Swap(
             store=self._store,
             runtime=self._runtime,
             key=keys.cursor(log_id, name),
             read=read,
             decide=write_over,
             what=f"cursor {name!r}",
-        ).run()
+        )
+        try:
+            cursor, version = await swap.run()
+        except (Fenced, Conflict) as error:
+            if not swap.has_lost_reply:
+                raise
+            text = f"{error}; this change was not answered and may have taken effect before that"
+            if isinstance(error, Fenced):
+                raise Fenced(text, outcome="unknown") from error
+            raise OutcomeUnknown(text) from error
         is_written = sent is not None and cursor is not None and cursor.nonce == sent.nonce
         return StoredCursor(name=name, cursor=cursor, version=version, is_written=is_written)
 

@@ -270,3 +270,41 @@ async def test_two_that_go_back_beside_a_trim_leave_the_cursor_where_it_was() ->
     with pytest.raises(OutOfRange):
         await commits[0]
     assert (await log.cursor("billing")).position == 12
+
+
+class Overtaken(MemoryMetadata):
+    """Another process acts just before the next write, or after it while its reply is lost."""
+
+    def __init__(self, world: World, other, *, is_lost: bool) -> None:
+        super().__init__(world.runtime, world.records)
+        self._others, self._is_lost = [other], is_lost
+
+    async def put(self, key: str, value: bytes, *, expect: str | None) -> str:
+        if self._others and self._is_lost:
+            await super().put(key, value, expect=expect)
+            await self._others.pop()()
+            raise OutcomeUnknown("the reply was lost")
+        if self._others:
+            await self._others.pop()()
+        return await super().put(key, value, expect=expect)
+
+
+@pytest.mark.parametrize(
+    ("is_lost", "outcome", "position"), [(True, "unknown", 7), (False, "not_written", 0)]
+)
+async def test_a_fenced_commit_is_called_not_written_only_if_it_was_not(is_lost, outcome, position):
+    world, log = await made()
+    successor, env = await log.cursor("billing"), world.env()
+    env.catalog.store = Overtaken(world, successor.attach, is_lost=is_lost)
+    with pytest.raises(Fenced) as fenced:
+        await (await Log(env, NAME, log.log_id).cursor("billing")).commit(7)
+    assert (fenced.value.outcome, successor.position) == (outcome, position)
+
+
+@pytest.mark.parametrize(("is_lost", "error"), [(True, OutcomeUnknown), (False, Conflict)])
+async def test_a_conditional_commit_is_a_conflict_only_if_it_was_not_written(is_lost, error):
+    world, log = await made()
+    other, env = await log.cursor("billing"), world.env()
+    env.catalog.store = Overtaken(world, lambda: other.commit(7, data=b"other"), is_lost=is_lost)
+    with pytest.raises(error):
+        await (await Log(env, NAME, log.log_id).cursor("billing")).commit(7, data=b"a", expect=b"")
