@@ -71,9 +71,10 @@ async def committed(
 
     Raises: Refused (MOVED, UNAVAILABLE).
     """
+    # Read first: commits that arrive during the two waits are in the fold, but not durable yet.
+    group = leader.sequencer.fold.groups.get(request.group)
     await leader.settled()
     await leader.prove()
-    group = leader.sequencer.fold.groups.get(request.group)
     return requests.CommittedOffsets(
         offsets=[
             requests.CommittedOffset(

@@ -19,6 +19,7 @@ from woodpecker.streaming.core import groups as rules
 from woodpecker.streaming.core.groups import Committed, Generation
 from woodpecker.streaming.core.groups import Member as GroupMember
 from woodpecker.streaming.core.records import Counters
+from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 MEMBERS = (GroupMember(id="m1", client="c", session_timeout_ms=10_000),)
@@ -146,3 +147,25 @@ async def test_a_client_that_hangs_up_during_its_commit_ends_no_owner():
         assert commit.cancel()
         await log.prove()
         assert log.groups["g"].offsets == ((1, Committed(offset=5)),)
+
+
+@on_virtual_time
+async def test_a_commit_that_arrives_during_the_proof_is_not_shown_before_it_is_durable(
+    monkeypatch,
+):
+    async with one_home() as (cluster, member, groups):
+        log, writes = groups.log_of("g"), []
+        await log.commit("g", {1: Committed(offset=5)})
+        prove = log.leader.prove
+
+        async def prove_beside_a_commit():
+            await prove()
+            member.site.on_objects.script("create", Fault.HELD)
+            writes.append(asyncio.ensure_future(log.commit("g", {1: Committed(offset=9)})))
+            await cluster.runtime.sleep_ms(20)
+
+        monkeypatch.setattr(log.leader, "prove", prove_beside_a_commit)
+        found, is_durable = await groups.committed("g"), writes[0].done()
+        member.site.on_objects.calm()
+        await writes[0]
+        assert (found, is_durable) == ({1: Committed(offset=5)}, False)
