@@ -31,6 +31,7 @@ from woodpecker.core.scram import (
 from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
 from woodpecker.streaming.core.access import (
     ANYBODY,
     CLUSTER_USER,
@@ -98,13 +99,14 @@ class Authorizer:
             cluster are admitted.
         on_event: receives the events for the audit log.
         topics: maps a vcid to the topic of which that channel is a partition, or to "". It holds
-            what ``ChannelAuthorizer`` has looked up so far.
+            what grants and quotas have needed so far.
     """
 
     def __init__(self, keyring: Keyring, runtime: Runtime, rules: Rules | None = None) -> None:
         self.rules = rules
         self.on_event: Callable[[Event], None] = lambda _: None
         self.topics: dict[int, str] = {}
+        self.channel_quotas = ChannelQuotas()
         self._keyring = keyring
         self._runtime = runtime
         # Maps each secret to its stored key and to the token that older versions send.

@@ -7,19 +7,18 @@ identify channels by number, so the node that serves the pchannel authorizes tho
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
+from woodpecker.streaming.auth.channel_quotas import Ask
 from woodpecker.streaming.core.access import Grant, Right, patterns_seen
-from woodpecker.streaming.core.quotas import channels_problem, limited
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
-
-Ask = Callable[[Request[Any]], Awaitable[Any]]
 
 _OF_OPERATORS = (
     requests.DescribeCluster,
@@ -67,8 +66,9 @@ async def ask_as(
         raise Refused(unread())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
-    if isinstance(request, requests.CreateChannel):
-        await _check_count(authorizer, request, ask)
+    if isinstance(request, requests.CreateChannel | requests.ChangeChannel):
+        # Quotas come after permissions, so that a refusal reveals nothing about hidden names.
+        ask = partial(_within_quotas, authorizer, ask)
     try:
         reply = await _ask_as(authorizer, principal, request, ask)
     except Refused as error:
@@ -130,16 +130,12 @@ def strip_user_prefix(principal: Principal, name: str) -> str:
     return name.removeprefix(f"{principal.who.user}:") if principal.who.user else name
 
 
-async def _check_count(authorizer: Authorizer, request: requests.CreateChannel, ask: Ask) -> None:
-    """Raise ``Refused`` if a quota allows no more channels."""
-    limits = [] if authorizer.rules is None else limited(authorizer.rules, request.name)
-    if not limits or (await ask(requests.Locate(names=(request.name,)))).channels:
-        return
-    for names, most in limits:
-        prefix = names.removesuffix("*")
-        found = await ask(requests.ListChannels(prefix=prefix, limit=most))
-        if len(found.channels) >= most:
-            raise Refused(channels_problem(names, most))
+async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]) -> Any:  # noqa: ANN401  the request's reply
+    """Run a request, unless it would add more channels than a quota allows. Raises: Refused."""
+    rules = authorizer.rules
+    if rules is not None and isinstance(request, requests.CreateChannel | requests.ChangeChannel):
+        return await authorizer.channel_quotas.run(rules, request, ask)
+    return await ask(request)
 
 
 async def _check(authorizer: Authorizer, right: Right, name: str, ask: Ask) -> None:

@@ -112,7 +112,7 @@ class Quota:
 
     Attributes:
         bytes_s: the bytes written per second.
-        channels: the number of channels.
+        channels: the number of channels, in which every partition counts.
         consumers: the number of consumers that are open at once.
         bytes_kept: the size of the retained messages.
     """
@@ -231,10 +231,10 @@ def patterns_seen(rules: Rules, who: Who) -> Iterator[str]:
             yield names
 
 
-def quotas_of(rules: Rules, name: str) -> Iterator[tuple[str, Quota]]:
-    """Yield the quotas that apply to a channel, with their patterns."""
+def quotas_of(rules: Rules, name: str, topic: str = "") -> Iterator[tuple[str, Quota]]:
+    """Yield the quotas of a channel, with their patterns. ``topic`` is as for ``Grant.covers``."""
     for names, quota in rules.quotas.items():
-        if Grant(right=Right.WRITE, names=names).fits(name):
+        if Grant(right=Right.WRITE, names=names).covers(name, topic):
             yield names, quota
 
 

@@ -20,6 +20,9 @@ SETTLED_MS = 4_000.0  # what moves from one member to another may count twice fo
 # again over the network, would otherwise always find the quota used up.
 YIELD_MS = 250
 
+Named = tuple[str, str]
+"""The name of a channel, and the topic of which it is a partition or ""."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Use:
@@ -105,36 +108,36 @@ def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) 
 
 
 def consumers_problem(
-    rules: Rules, name: str, open_by_name: Mapping[str, int], others: Mapping[str, Use]
+    rules: Rules, channel: Named, open_by_channel: Mapping[Named, int], others: Mapping[str, Use]
 ) -> Refusal | None:
-    """Why no more may consume the channel ``name``."""
-    for names, quota in quotas_of(rules, name):
+    """Why no more may consume the channel."""
+    for names, quota in quotas_of(rules, *channel):
         if not quota.consumers:
             continue
-        here = fitting(rules, names, open_by_name)
+        here = fitting(rules, names, open_by_channel)
         if here + others.get(names, NOTHING).consumers >= quota.consumers:
-            return _over(names, f"{quota.consumers} consumers")
+            return _over(names, f"{quota.consumers} consumers: end some first")
     return None
 
 
 def channels_problem(names: str, most: int) -> Refusal:
-    """There are so many already."""
-    return _over(names, f"{most} channels")
+    """There would be more than so many."""
+    return _over(names, f"{most} channels, and each partition counts: delete some, or raise it")
 
 
-def fitting(rules: Rules, names: str, counts: Mapping[str, int]) -> int:
+def fitting(rules: Rules, names: str, counts: Mapping[Named, int]) -> int:
     """The sum of the counts of channels that the quota of ``names`` is about."""
     return sum(
         count
-        for name, count in counts.items()
-        if any(found == names for found, _ in quotas_of(rules, name))
+        for channel, count in counts.items()
+        if any(found == names for found, _ in quotas_of(rules, *channel))
     )
 
 
 def _over(names: str, text: str) -> Refusal:
     return Refusal(
         kind=ErrorCode.INVALID,
-        message=f"the quota of {names!r} is {text}: end some first",
+        message=f"the quota of {names!r} is {text}",
         reason=QUOTA,
     )
 

@@ -30,6 +30,15 @@ _NOT_LOOKED_UP = Refusal(
 )
 
 
+async def find_topic(authorizer: Authorizer, records: StreamRecords, vcid: int, name: str) -> None:
+    """Enter a channel into ``authorizer.topics``, unless the store is unreachable."""
+    with suppress(WoodpeckerError):
+        record = (await records.load(VCHANNELS.key(name))).record
+        if len(authorizer.topics) >= _KNOWN_TOPICS:
+            authorizer.topics.clear()
+        authorizer.topics[vcid] = record.topic if record is not None and record.vcid == vcid else ""
+
+
 class ChannelAuthorizer:
     """Checks the channel permissions of the principal behind one stream or request.
 
@@ -72,18 +81,13 @@ class ChannelAuthorizer:
         record once, and only if a grant depends on it. While the store is unreachable, the checks
         tell the client to try again later.
         """
-        channel, topics = fold.vchannels.get(vcid), self._authorizer.topics
+        channel = fold.vchannels.get(vcid)
         if (
-            channel is None
-            or vcid in topics
-            or not self._authorizer.needs_topic(channel.name, self.principal)
+            channel is not None
+            and vcid not in self._authorizer.topics
+            and self._authorizer.needs_topic(channel.name, self.principal)
         ):
-            return
-        with suppress(WoodpeckerError):
-            record = (await records.load(VCHANNELS.key(channel.name))).record
-            if len(topics) >= _KNOWN_TOPICS:
-                topics.clear()
-            topics[vcid] = record.topic if record is not None and record.vcid == vcid else ""
+            await find_topic(self._authorizer, records, vcid, channel.name)
 
     def is_undecided(self, right: Right, fold: Fold, vcid: int) -> bool:
         """Whether ``look_up`` has anything to do. Cheaper than calling it for each batch."""

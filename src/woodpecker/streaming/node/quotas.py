@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Hashable, Iterable, Sequence
 
 from msgspec import structs
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.core.access import Quota, Rules, quotas_of
+from woodpecker.streaming.core.access import Quota, Rules, possible_topic, quotas_of
 from woodpecker.streaming.core.admission import Pressure
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import left, size_of
@@ -18,6 +19,7 @@ from woodpecker.streaming.core.quotas import (
     SETTLED_MS,
     YIELD_MS,
     Bucket,
+    Named,
     Use,
     consumers_problem,
     fitting,
@@ -25,11 +27,20 @@ from woodpecker.streaming.core.quotas import (
     rate_problem,
     share,
 )
-from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.channel_authorizer import find_topic
 
 TELL_MS = 1_000.0
 STALE_MS = 15_000.0  # after this long without a coordinator, a node counts only its own usage
 CHANNELS_A_TURN = 1_000
+LOOKUPS_AT_ONCE = 64
+FETCHER_MS = 30_000.0  # a Kafka client counts as a consumer for this long after its last fetch
+_NOT_LOOKED_UP = Refusal(
+    kind=ErrorCode.LATER,
+    message="the channel's record is needed to check a quota, and was not read yet",
+    after_ms=100,
+)
 
 
 class Quotas:
@@ -39,19 +50,44 @@ class Quotas:
     Use it from one event loop.
     """
 
-    def __init__(self, authorizer: Authorizer, runtime: Runtime) -> None:
+    def __init__(self, authorizer: Authorizer, runtime: Runtime, records: StreamRecords) -> None:
         self._authorizer = authorizer
         self._runtime = runtime
+        self._records = records
+        self._tasks = TaskSet(runtime)
+        self._looking: set[int] = set()  # vcids whose records are being read
         # Unless noted otherwise, the keys below are the channel names that a quota applies to.
         self._buckets: dict[str, Bucket] = {}
         self._wrote: Counter[str] = Counter()  # bytes written since the last report
         self._waiting: set[str] = set()  # quotas that delayed a writer since the last report
         self._kept: dict[str, Counter[str]] = {}  # stored bytes by pchannel, then by quota
         self._full_ms: dict[str, float] = {}  # when each storage quota became full
-        self._consumers: Counter[str] = Counter()  # by channel name
+        self._consumers: Counter[tuple[int, str]] = Counter()  # by vcid and name
+        self._fetchers: dict[Hashable, dict[str, float]] = {}  # last fetch by client and topic
         self._others: dict[str, Use] = {}
         self._heard_ms = self._told_ms = runtime.monotonic_ms()
         self._use: list[Use] = []
+
+    # --- which quotas apply ---
+
+    def _quotas_of(self, rules: Rules, vcid: int, name: str) -> Iterable[tuple[str, Quota]]:
+        return quotas_of(rules, name, self._topic_of(rules, vcid, name) or "")
+
+    def _topic_of(self, rules: Rules, vcid: int, name: str) -> str | None:
+        """Return the topic of a partition if a quota names it, or else "".
+
+        Only its record says whether ``db:1`` is a partition of ``db``. None means that the record
+        is still being read.
+        """
+        if possible_topic(name) not in rules.quotas:
+            return ""
+        topic = self._authorizer.topics.get(vcid)
+        if topic is None and vcid not in self._looking and len(self._looking) < LOOKUPS_AT_ONCE:
+            self._looking.add(vcid)
+            lookup = find_topic(self._authorizer, self._records, vcid, name)
+            task = self._tasks.spawn(lookup, f"topic of {name}")
+            task.add_done_callback(lambda _: self._looking.discard(vcid))
+        return topic
 
     # --- producers ---
 
@@ -65,7 +101,7 @@ class Quotas:
         if rules is None or not rules.quotas or channel is None:
             return found
         now_ms = self._runtime.monotonic_ms()
-        for names, quota in quotas_of(rules, channel.name):
+        for names, quota in self._quotas_of(rules, vcid, channel.name):
             refusal = self._kept_problem(names, quota, now_ms)
             if refusal is None and rate:
                 refusal = self._rate_problem(names, quota, now_ms)
@@ -79,7 +115,7 @@ class Quotas:
         if rules is None or channel is None:
             return 0
         now_ms, wait_ms = self._runtime.monotonic_ms(), 0
-        for names, quota in quotas_of(rules, channel.name):
+        for names, quota in self._quotas_of(rules, vcid, channel.name):
             if refusal := self._rate_problem(names, quota, now_ms):
                 wait_ms = max(wait_ms, refusal.after_ms + YIELD_MS)
             if self._kept_problem(names, quota, now_ms):
@@ -110,7 +146,7 @@ class Quotas:
         if rules is None or not rules.quotas or channel is None:
             return
         now_ms = self._runtime.monotonic_ms()
-        for names, quota in quotas_of(rules, channel.name):
+        for names, quota in self._quotas_of(rules, vcid, channel.name):
             if quota.bytes_kept and pchannel in self._kept:
                 self._kept[pchannel][names] += size_bytes
             if quota.bytes_s:
@@ -140,7 +176,7 @@ class Quotas:
                 age_s = channel.retention_age_s
                 since = -1 if age_s is None else clock_us - age_s * 1_000_000
                 size_bytes = size_of(left(marks, earliest, since))
-                for names, quota in quotas_of(rules, channel.name):
+                for names, quota in self._quotas_of(rules, vcid, channel.name):
                     found[names] += size_bytes if quota.bytes_kept else 0
                 if number % CHANNELS_A_TURN == 0:
                     await self._runtime.sleep_ms(0)
@@ -157,20 +193,61 @@ class Quotas:
         rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
         if rules is None or not rules.quotas or channel is None:
             return None
-        return consumers_problem(rules, channel.name, self._consumers, self._others)
+        topic = self._topic_of(rules, vcid, channel.name)
+        if topic is None and rules.quotas[possible_topic(channel.name)].consumers:
+            return _NOT_LOOKED_UP
+        return self._consumers_problem(rules, (channel.name, topic or ""))
 
-    def joined(self, fold: Fold, vcid: int) -> str:
-        """Count a new consumer of a channel and return the name to pass to ``left``."""
+    def joined(self, fold: Fold, vcid: int) -> tuple[int, str]:
+        """Count a new consumer of a channel and return the key to pass to ``left``."""
         channel = fold.vchannels.get(vcid)
-        name = "" if channel is None else channel.name
-        self._consumers[name] += 1
-        return name
+        key = vcid, "" if channel is None else channel.name
+        self._consumers[key] += 1
+        return key
 
-    def left(self, name: str) -> None:
+    def left(self, key: tuple[int, str]) -> None:
         """Stop counting a consumer that ``joined`` counted."""
-        self._consumers[name] -= 1
-        if not self._consumers[name]:
-            del self._consumers[name]
+        self._consumers[key] -= 1
+        if not self._consumers[key]:
+            del self._consumers[key]
+
+    def fetched(self, client: Hashable, topic: str) -> Refusal | None:
+        """Count a Kafka client as one consumer of a topic, or return why a quota forbids it.
+
+        Kafka's protocol has no request that ends reading. The client therefore counts until
+        ``disconnected`` is called, or until it has not fetched for ``FETCHER_MS``.
+        """
+        rules = self._authorizer.rules or Rules()
+        if topic not in self._fetchers.get(client, ()):
+            if not any(quota.consumers for _, quota in quotas_of(rules, topic)):
+                return None
+            if refusal := self._consumers_problem(rules, (topic, "")):
+                return refusal
+        self._fetchers.setdefault(client, {})[topic] = self._runtime.monotonic_ms()
+        return None
+
+    def disconnected(self, client: Hashable) -> None:
+        """Stop counting a client that ``fetched`` counted."""
+        self._fetchers.pop(client, None)
+
+    def _consumers_problem(self, rules: Rules, channel: Named) -> Refusal | None:
+        if not any(quota.consumers for _, quota in quotas_of(rules, *channel)):
+            return None
+        return consumers_problem(rules, channel, self._open_consumers(rules), self._others)
+
+    def _open_consumers(self, rules: Rules) -> Counter[Named]:
+        """Count the consumers by channel, and forget the Kafka clients that stopped fetching."""
+        found: Counter[Named] = Counter()
+        for (vcid, name), count in self._consumers.items():
+            found[name, self._topic_of(rules, vcid, name) or ""] += count
+        since_ms = self._runtime.monotonic_ms() - FETCHER_MS
+        for client, topics in list(self._fetchers.items()):
+            recent = {topic: at_ms for topic, at_ms in topics.items() if at_ms > since_ms}
+            found.update((topic, "") for topic in recent)
+            self._fetchers[client] = recent
+            if not recent:
+                del self._fetchers[client]
+        return found
 
     # --- usage that nodes exchange through the coordinator ---
 
@@ -186,21 +263,24 @@ class Quotas:
         for names, quota in rules.quotas.items():
             # Called for its side effect: it records when the quota became full.
             self._kept_problem(names, quota, now_ms)
-        found = [self._use_of(rules, names, seconds) for names in rules.quotas]
+        consumers = self._open_consumers(rules) if rules.quotas else Counter()
+        found = [
+            self._use_of(names, seconds, fitting(rules, names, consumers)) for names in rules.quotas
+        ]
         self._use = [use for use in found if use != Use(names=use.names)]
         self._told_ms = now_ms
         self._wrote.clear()
         self._waiting.clear()
         return self._use
 
-    def _use_of(self, rules: Rules, names: str, seconds: float) -> Use:
+    def _use_of(self, names: str, seconds: float, consumers: int) -> Use:
         waits, wrote = names in self._waiting, self._wrote[names]
         return Use(
             names=names,
             writers=int(waits or wrote > 0),
             waiting=int(waits),
             bytes_s=0 if waits else int(wrote / seconds),
-            consumers=fitting(rules, names, self._consumers),
+            consumers=consumers,
             kept_bytes=self._kept_here(names),
         )
 

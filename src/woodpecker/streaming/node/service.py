@@ -134,7 +134,7 @@ class StreamingNode:
             node=node,
             incarnation=self._session.incarnation,
             authorizer=authorizer,
-            quotas=Quotas(authorizer, runtime),
+            quotas=Quotas(authorizer, runtime, records),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[int, Callable[[], None]] = {}

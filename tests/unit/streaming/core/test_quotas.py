@@ -96,10 +96,11 @@ def test_bytes_kept(kept: int, full_for_ms: float, kind: ErrorCode | None) -> No
 
 
 def test_consumers_are_counted_together() -> None:
-    assert consumers_problem(RULES, "a.x", {"a.x": 1, "b.x": 5}, {}) is None
+    ax, ay, bx = ("a.x", ""), ("a.y", ""), ("b.x", "")
+    assert consumers_problem(RULES, ax, {ax: 1, bx: 5}, {}) is None
     elsewhere = {"a.*": Use(names="a.*", consumers=1)}
-    for here, others in ({"a.x": 1, "a.y": 1}, {}), ({"a.x": 1}, elsewhere):
-        refusal = consumers_problem(RULES, "a.x", here, others)
+    for here, others in ({ax: 1, ay: 1}, {}), ({ax: 1}, elsewhere):
+        refusal = consumers_problem(RULES, ax, here, others)
         assert refusal is not None
         assert "'a.*' is 2 consumers" in refusal.message
-    assert consumers_problem(RULES, "b.x", {"b.x": 9}, elsewhere) is None
+    assert consumers_problem(RULES, bx, {bx: 9}, elsewhere) is None

@@ -33,7 +33,7 @@ class _Place:
     """The state of one consumer on the stream. ``consumer`` is None while it is starting."""
 
     wish: frames.Subscribe
-    counted: str  # the name under which quotas count it
+    counted: tuple[int, str]  # the key under which quotas count it
     consumer: Consumer | None = None
     task: asyncio.Task[None] | None = None
     seat: int = 0  # its number in the leader's TailListeners

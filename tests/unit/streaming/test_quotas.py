@@ -1,0 +1,83 @@
+"""Quotas count every way of creating, writing and reading, and only the channels that they name."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from tests.unit.streaming.test_colon_names import read, send, service
+
+from woodpecker.errors import InvalidRequest, Overloaded
+from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import Quota
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@asynccontextmanager
+async def limited(names, **limits):
+    """A service with the topic db of two partitions, and the separate channel db:5432."""
+    async with service("db*") as (ann, admin, access):
+        await access.change(lambda rules: users.with_quota(rules, names, Quota(**limits)))
+        await asyncio.sleep(5)
+        yield ann, admin
+
+
+async def seconds_of(work):
+    began_s = asyncio.get_running_loop().time()
+    await work
+    return asyncio.get_running_loop().time() - began_s
+
+
+@on_virtual_time
+async def test_partitions_count_as_channels():
+    async with limited("q.*", channels=5) as (_, admin):
+        with pytest.raises(Overloaded, match="5 channels"):
+            await admin.create_channel("q.a", partitions=20, own_log=True)
+        await admin.create_channel("q.a", partitions=3)
+        await admin.create_channel("q.b")
+        with pytest.raises(Overloaded, match="5 channels"):
+            await admin.alter_channel("q.a", partitions=5)
+        await admin.alter_channel("q.a", partitions=4)
+        with pytest.raises(Overloaded, match="5 channels"):
+            await admin.create_channel("q.c")
+        await admin.create_channel("q.a:1", exist_ok=True)
+        await admin.alter_channel("q.a", partitions=4, retention_age_s=60)
+
+
+@on_virtual_time
+async def test_an_exact_name_counts_only_that_channel():
+    async with limited("qx", channels=1) as (_, admin):
+        for name in ("qx2", "qx", "qx:7"):
+            await admin.create_channel(name)
+        with pytest.raises(Overloaded):
+            await admin.alter_channel("qx", partitions=2)
+
+
+@on_virtual_time
+async def test_a_user_without_the_permission_learns_nothing_of_a_quota():
+    async with limited("hidden.*", channels=1) as (ann, admin):
+        await admin.create_channel("hidden.a")
+        with pytest.raises(InvalidRequest, match="takes the right manage"):
+            await ann.create_channel("hidden.b")
+
+
+@on_virtual_time
+async def test_a_rate_on_a_topic_covers_its_partitions_and_not_a_channel_with_such_a_name():
+    async with limited("db", bytes_s=1_000) as (_, admin):
+        for name, is_slowed in (("db:5432", False), ("db:1", True)):
+            channel = await admin.open_channel(name)
+            waits = [await seconds_of(send(channel, bytes(5_000))) for _ in range(3)]
+            assert (waits[-1] > 2) == is_slowed
+
+
+@on_virtual_time
+async def test_so_does_a_limit_on_consumers():
+    async with limited("db", consumers=1) as (_, admin):
+        partition, separate = [await admin.open_channel(name) for name in ("db:1", "db:5432")]
+        await send(partition)
+        async with partition.consume("earliest") as consumer:
+            await anext(consumer)
+            assert await read(separate) == []
+            with pytest.raises(Overloaded, match="1 consumers"):
+                await read(partition)
