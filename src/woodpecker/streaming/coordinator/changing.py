@@ -11,9 +11,10 @@ import logging
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
+from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import Partitions
+from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.core import topic_attributes
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -52,8 +53,8 @@ class Changes:
         names = (*dict(request.attributes), *request.without)
         is_age_given = request.retention_age_s is not None
         if is_age_given or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
-            for partition in await self._partitions.of(record):
-                await self._keep(partition, age_s)
+            partitions = await self._partitions.of(record)
+            await in_waves(lambda one: self._keep(one, age_s), partitions, MADE_AT_ONCE)
             await self._tell_leader(record, age_s)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
@@ -75,8 +76,10 @@ class Changes:
             )
         if any(name.startswith(topic_attributes.PREFIX) for name in names):
             # Leaders cache the settings of a topic, and read them again when they are told an age.
-            for partition in [after, *await self._partitions.of(after)]:
-                await self._tell_leader(partition, partition.retention_age_s)
+            told = [after, *await self._partitions.of(after)]
+            await in_waves(
+                lambda one: self._tell_leader(one, one.retention_age_s), told, MADE_AT_ONCE
+            )
         return after
 
     async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:

@@ -182,13 +182,11 @@ class ChannelManager:
         self, request: CreateChannel, seen: Seen[VchannelRecord], topic: str
     ) -> Seen[VchannelRecord]:
         """Write the record as CREATING with a new vcid, or return that of a request that won."""
-        wanted = request.pchannel
-        if request.own_log:
-            (wanted,) = await self._placing.own(1)
-        pchannel = await self._placing.place(wanted)
+        vcid = await self._vcids.take()
+        pchannel = await self._placing.take(request.pchannel, is_own=request.own_log)
         new = VchannelRecord(
             name=request.name,
-            vcid=await self._vcids.take(),
+            vcid=vcid,
             pchannel=pchannel,
             state=Life.CREATING,
             retention_age_s=request.retention_age_s,
@@ -206,8 +204,11 @@ class ChannelManager:
             return new if before is None or before.state is Life.DELETED else before
 
         self._unfinished[request.name] = None
-        self._placing.begun(pchannel)
-        stored = await self._records.change(VCHANNELS.key(request.name), decide, seen=seen)
+        try:
+            stored = await self._records.change(VCHANNELS.key(request.name), decide, seen=seen)
+        except Unavailable:  # nothing was written
+            self._placing.counts[pchannel] -= 1
+            raise
         if stored.record.vcid != new.vcid:
             self._placing.counts[pchannel] -= 1
         return Seen(record=stored.record, version=stored.version)

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 
 from woodpecker.core.ids import check_name
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -23,7 +25,7 @@ MOST_PARTITIONS = 10_000
 MADE_AT_ONCE = 64
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
-Spread = Callable[[VchannelRecord, int], Awaitable[Sequence[str]]]
+Spread = Callable[[VchannelRecord, int], AbstractAsyncContextManager[Sequence[str]]]
 
 
 class Partitions:
@@ -36,7 +38,7 @@ class Partitions:
     Args:
         make: creates a channel as a partition of a topic unless it exists, and returns its record.
         delete: deletes the channel that has this record.
-        spread: chooses the pchannels for that many new partitions of a topic.
+        spread: chooses and reserves the pchannels for that many new partitions of a topic.
     """
 
     def __init__(
@@ -92,9 +94,6 @@ class Partitions:
         await cancel_and_wait(*self._making.values())
 
     async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> None:
-        places = await self._spread(topic, end - begin)
-        turn = asyncio.Semaphore(MADE_AT_ONCE)
-
         async def one(index: int) -> None:
             name = partition_name(topic.name, index)
             request = CreateChannel(
@@ -104,12 +103,12 @@ class Partitions:
                 pchannel=places[index - begin],
                 retention_age_s=topic.retention_age_s,
             )
-            async with turn:
-                made = await self._make(request, topic.name)
+            made = await self._make(request, topic.name)
             if made.topic != topic.name:
                 raise _taken(name, topic.name)
 
-        await asyncio.gather(*map(one, range(begin, end)))
+        async with self._spread(topic, end - begin) as places:
+            await in_waves(one, range(begin, end), MADE_AT_ONCE)
 
     async def of(self, topic: VchannelRecord) -> list[VchannelRecord]:
         """All that are there, also those that nobody was told of yet."""
@@ -117,8 +116,7 @@ class Partitions:
 
     async def delete(self, topic: VchannelRecord) -> None:
         """Delete them all."""
-        for record in await self.of(topic):
-            await self._delete(record)
+        await in_waves(self._delete, await self.of(topic), MADE_AT_ONCE)
 
     async def _named(self, topic: str) -> list[VchannelRecord]:
         """Channels whose names begin as those of partitions do."""

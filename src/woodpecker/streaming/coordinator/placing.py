@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
@@ -46,10 +47,17 @@ class Placing:
         self._turn = asyncio.Lock()
         self._newest_ms = runtime.monotonic_ms()  # when the term began or shared logs were added
 
-    def begun(self, pchannel: str) -> None:
-        """A channel is there from now on."""
-        self.counts[pchannel] += 1
-        self._taken.discard(pchannel)
+    async def take(self, wanted: str, *, is_own: bool) -> str:
+        """Choose the pchannel of a new channel, and count the channel there at once.
+
+        Raises: as ``place`` and ``own``.
+        """
+        if is_own:
+            async with self.own(1) as (name,):
+                return await self.take(name, is_own=False)
+        name = await self.place(wanted)
+        self.counts[name] += 1
+        return name
 
     async def place(self, wanted: str) -> str:
         """The pchannel wanted, or the one with the fewest channels.
@@ -98,18 +106,22 @@ class Placing:
             raise _refused(ErrorCode.LATER, text, after_ms=500)
         return name
 
-    async def spread(self, topic: VchannelRecord, count: int) -> Sequence[str]:
+    @asynccontextmanager
+    async def spread(self, topic: VchannelRecord, count: int) -> AsyncIterator[Sequence[str]]:
         """Pchannels for more partitions: the emptiest first, then round and round. Raises: as ``own``."""
         if topic.own_log:
-            return await self.own(count)
+            async with self.own(count) as own:
+                yield own
+            return
         await self._make_room(count)
         names = sorted(
             self._shared(), key=lambda name: (name == topic.pchannel, self.counts[name], name)
         )
-        return [names[number % len(names)] for number in range(count)]
+        yield [names[number % len(names)] for number in range(count)]
 
-    async def own(self, count: int) -> Sequence[str]:
-        """So many pchannels in which nothing else is, nor will be.
+    @asynccontextmanager
+    async def own(self, count: int) -> AsyncIterator[Sequence[str]]:
+        """Reserve empty dedicated pchannels. Those that the block leaves empty are free again.
 
         Raises: Refused: INVALID: too many; LATER: nobody serves them yet. Unavailable, OutcomeUnknown.
         """
@@ -120,12 +132,14 @@ class Placing:
             names = self._free()[:count]
             self._taken.update(names)
         until_ms = self._runtime.monotonic_ms() + PATIENCE_MS
-        while any(self._pchannels()[name].owner is None for name in names):
-            if self._runtime.monotonic_ms() >= until_ms:
-                self._taken.difference_update(names)
-                raise _refused(ErrorCode.LATER, "nobody serves the new logs yet: ask again")
-            await self._runtime.sleep_ms(PLACE_AGAIN_MS)
-        return names
+        try:
+            while any(self._pchannels()[name].owner is None for name in names):
+                if self._runtime.monotonic_ms() >= until_ms:
+                    raise _refused(ErrorCode.LATER, "nobody serves the new logs yet: ask again")
+                await self._runtime.sleep_ms(PLACE_AGAIN_MS)
+            yield names
+        finally:
+            self._taken.difference_update(names)
 
     def _free(self) -> list[str]:
         return [

@@ -7,9 +7,11 @@ from dataclasses import replace
 import pytest
 from tests.unit.streaming.coordinator.kit import World
 
-from woodpecker.streaming.codec.records import FEATURES, PCHANNELS, VCHANNELS
+from woodpecker.errors import Unavailable
+from woodpecker.streaming.codec.records import COUNTERS, FEATURES, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.records import Features, Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import (
     AppendControl,
     ChangeChannel,
@@ -129,6 +131,29 @@ async def test_a_channel_with_logs_of_its_own_shares_them_with_nobody() -> None:
     await world.ask(DeleteChannel(name="big", request="d"))
     await world.ask(CreateChannel(name="next", request="n", partitions=4, own_log=True))
     assert len(await world.pchannels()) == 3 + 4, "those that are empty are used again"
+    await world.stop()
+
+
+@pytest.mark.parametrize(("failing", "partitions"), [("", 1), ("big", 1), ("big:1", 2)])
+@on_virtual_time
+async def test_a_creation_that_fails_leaves_its_own_logs_free(failing, partitions, monkeypatch):
+    world = await running()
+    change = StreamRecords.change
+
+    async def failing_change(records, key, decide, **more):
+        is_vcid_block = key == COUNTERS and decide.__name__ == "_one_block_more"
+        if key == VCHANNELS.key(failing) if failing else is_vcid_block:
+            raise Unavailable("the store does not answer")
+        return await change(records, key, decide, **more)
+
+    request = CreateChannel(name="big", request="r", partitions=partitions, own_log=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(StreamRecords, "change", failing_change)
+        for _ in range(3):
+            with pytest.raises(Refused):
+                await world.ask(request)
+    await world.ask(request)
+    assert len(await world.pchannels()) == 3 + partitions
     await world.stop()
 
 

@@ -1,0 +1,47 @@
+"""Runs many similar operations concurrently, a bounded number at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+async def in_waves(
+    work: Callable[[Item], Awaitable[Result]],
+    items: Iterable[Item],
+    most: int,
+    weight: Callable[[Item], int] = lambda _: 1,
+) -> list[Result]:
+    """Apply ``work`` to all items, and return the results in their order.
+
+    Consecutive items run together as long as their weights add up to at most ``most``. A heavier
+    item runs alone.
+
+    Raises: the first error of a wave, once the whole wave has ended. No further wave begins.
+    """
+    results: list[Result] = []
+    wave: list[Item] = []
+    load = 0
+    for item in items:
+        if wave and load + weight(item) > most:
+            results += await _together(work, wave)
+            wave, load = [], 0
+        wave.append(item)
+        load += weight(item)
+    return results + await _together(work, wave)
+
+
+async def _together(work: Callable[[Item], Awaitable[Result]], wave: list[Item]) -> list[Result]:
+    # One item is the usual case, and needs no task.
+    if len(wave) <= 1:
+        return [await work(item) for item in wave]
+    results = []
+    for outcome in await asyncio.gather(*map(work, wave), return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results
