@@ -171,3 +171,14 @@ async def test_a_tool_may_send_back_whatever_the_release_stored():
         assert await service.values("t") == [bytes(2_000)]
         refused = await client.alter("t", {"woodpecker.own.log": "true"})
         assert "when the topic is created" in refused.error_message
+
+
+@on_virtual_time
+async def test_a_compacted_topic_keeps_a_record_without_a_key():
+    """Kafka refuses it. Here nothing is compacted, so it does no harm and programs rely on it."""
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"cleanup.policy": "compact"})
+        keyless = kafka_records.Record(0, 1_000, None, b"v")
+        await client.produce("t", kafka_records.pack([keyless], base_offset=0))
+        assert await service.values("t") == [b"v"]

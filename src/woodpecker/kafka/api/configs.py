@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from woodpecker.kafka.api.topics import DEFAULT_PARTITIONS, warn_of_caveats
+from woodpecker.kafka.api.topics import (
+    DEFAULT_PARTITIONS,
+    TOPICS_AT_ONCE,
+    managed_topic,
+    warn_of_caveats,
+)
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import Refused, Topic
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
@@ -12,9 +17,11 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
     AlterConfigsResponse,
+    AlteredResource,
     AlteredResourceResponse,
     AskedResource,
     ChangeConfigsRequest,
+    ChangedResource,
     DescribeConfigsRequest,
     DescribeConfigsResponse,
     ResourceResponse,
@@ -22,6 +29,7 @@ from woodpecker.kafka.wire.topics_api import (
     SettingResponse,
     SettingSynonym,
 )
+from woodpecker.runtime.waves import in_waves
 
 TOPIC, BROKER = 2, 4
 OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
@@ -43,8 +51,8 @@ async def describe_configs(
     context: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
     """Return the settings of topics and brokers."""
-    results = []
-    for asked in request.resources:
+
+    async def describe(asked: AskedResource) -> ResourceResponse:
         answer = ResourceResponse(
             resource_type=asked.resource_type, resource_name=asked.resource_name
         )
@@ -52,8 +60,11 @@ async def describe_configs(
             answer.configs = await _settings(context, asked, synonyms=request.include_synonyms)
         except Refused as error:
             answer.error_code, answer.error_message = error.reason, error.message
-        results.append(answer)
-    return DescribeConfigsResponse(results=results)
+        return answer
+
+    return DescribeConfigsResponse(
+        results=await in_waves(describe, request.resources, TOPICS_AT_ONCE)
+    )
 
 
 async def _settings(
@@ -108,18 +119,52 @@ async def change_configs(
     context: RequestContext, request: ChangeConfigsRequest
 ) -> AlterConfigsResponse:
     """Handle IncrementalAlterConfigs, which changes the named settings and keeps the others."""
-    responses = []
-    for resource in request.resources:
+    return await _alter(context, request.resources, validate_only=request.validate_only)
+
+
+async def alter_configs(
+    context: RequestContext, request: AlterConfigsRequest
+) -> AlterConfigsResponse:
+    """Handle AlterConfigs, which resets every setting that it does not name to its default."""
+    return await _alter(context, request.resources, validate_only=request.validate_only)
+
+
+async def _alter(
+    context: RequestContext,
+    resources: Sequence[AlteredResource | ChangedResource],
+    *,
+    validate_only: bool,
+) -> AlterConfigsResponse:
+    async def alter(resource: AlteredResource | ChangedResource) -> AlteredResourceResponse:
         answer = AlteredResourceResponse(
             resource_type=resource.resource_type, resource_name=resource.resource_name
         )
         try:
-            changes = {one.name: _changed(one) for one in resource.configs}
-            await _configure(context, answer, changes, validate_only=request.validate_only)
+            await _configure(context, resource, validate_only=validate_only)
         except Refused as error:
             answer.error_code, answer.error_message = error.reason, error.message
-        responses.append(answer)
-    return AlterConfigsResponse(responses=responses)
+        return answer
+
+    # Two changes of one topic must take effect in their order.
+    has_repeats = len({one.resource_name for one in resources}) < len(resources)
+    at_once = 1 if has_repeats else TOPICS_AT_ONCE
+    return AlterConfigsResponse(responses=await in_waves(alter, resources, at_once))
+
+
+async def _configure(
+    context: RequestContext, resource: AlteredResource | ChangedResource, *, validate_only: bool
+) -> None:
+    if resource.resource_type != TOPIC:
+        text = "only settings of topics can be changed; those of the service are given to `up`"
+        raise Refused(Error.INVALID_REQUEST, text)
+    topic = await managed_topic(context, resource.resource_name)
+    if isinstance(resource, ChangedResource):
+        changes = {one.name: _changed(one) for one in resource.configs}
+    else:
+        changes = dict.fromkeys(topic.settings) | {one.name: one.value for one in resource.configs}
+    check(changes, topic.settings)
+    if not validate_only:
+        warn_of_caveats(await context.topics.configure(topic.name, changes), changes)
 
 
 def _changed(change: SettingChange) -> str | None:
@@ -127,45 +172,3 @@ def _changed(change: SettingChange) -> str | None:
         text = f"{change.name}: values can be set and deleted, not added to lists"
         raise Refused(Error.INVALID_CONFIG, text)
     return change.value if change.config_operation == SET else None
-
-
-async def alter_configs(
-    context: RequestContext, request: AlterConfigsRequest
-) -> AlterConfigsResponse:
-    """Handle AlterConfigs, which resets every setting that it does not name to its default."""
-    responses = []
-    for resource in request.resources:
-        answer = AlteredResourceResponse(
-            resource_type=resource.resource_type, resource_name=resource.resource_name
-        )
-        try:
-            changes: dict[str, str | None] = {}
-            if resource.resource_type == TOPIC:
-                topic = await _topic(context, resource.resource_name)
-                changes = dict.fromkeys(topic.settings)
-            changes |= {one.name: one.value for one in resource.configs}
-            await _configure(context, answer, changes, validate_only=request.validate_only)
-        except Refused as error:
-            answer.error_code, answer.error_message = error.reason, error.message
-        responses.append(answer)
-    return AlterConfigsResponse(responses=responses)
-
-
-async def _configure(
-    context: RequestContext,
-    answer: AlteredResourceResponse,
-    changes: Mapping[str, str | None],
-    *,
-    validate_only: bool,
-) -> None:
-    if answer.resource_type != TOPIC:
-        text = "only settings of topics can be changed; those of the service are given to `up`"
-        raise Refused(Error.INVALID_REQUEST, text)
-    name = answer.resource_name
-    # ``configure`` refuses a topic that is not found, and records a denial in the audit log.
-    for topic in (
-        [await _topic(context, name)] if validate_only else await context.topics.find([name])
-    ):
-        check(changes, topic.settings)
-    if not validate_only:
-        warn_of_caveats(await context.topics.configure(name, changes), changes)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.login import check
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import NAME_RULE, Refused, Topic, is_name
@@ -28,8 +30,13 @@ from woodpecker.kafka.wire.topics_api import (
     NewTopic,
     NewTopicResponse,
 )
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core.access import Right
 
 DEFAULT_PARTITIONS = 1
+# Each topic costs several round trips to the store, so those of one request are handled together.
+TOPICS_AT_ONCE = 64
+PARTITIONS_AT_ONCE = 256
 # These topics are never created automatically. Monitoring tools ask for them, and an empty one
 # would tell them that there are no groups.
 INTERNAL = frozenset(
@@ -79,20 +86,20 @@ async def _named(
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except Refused as error:
         return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
-    topics = []
-    for name in names:
-        if name in found:
-            topics.append(_shown(found[name], numbers))
-        elif not is_name(name):
+    shown = {name: _shown(topic, numbers) for name, topic in found.items()}
+    missing = [name for name in names if name not in found]
+
+    async def look(name: str) -> MetadataTopicResponse:
+        code = Error.UNKNOWN_TOPIC_OR_PARTITION
+        if not is_name(name):
             code = Error.INVALID_TOPIC_EXCEPTION
             context.warn(name, code, NAME_RULE)
-            topics.append(MetadataTopicResponse(name=name, error_code=code))
         elif may_create and context.auto_create and name not in INTERNAL:
-            topics.append(await _made(context, name, numbers))
-        else:
-            code = Error.UNKNOWN_TOPIC_OR_PARTITION
-            topics.append(MetadataTopicResponse(name=name, error_code=code))
-    return topics
+            return await _made(context, name, numbers)
+        return MetadataTopicResponse(name=name, error_code=code)
+
+    shown.update(zip(missing, await in_waves(look, missing, TOPICS_AT_ONCE), strict=True))
+    return [shown[name] for name in names]
 
 
 async def _made(
@@ -134,31 +141,35 @@ async def create_topics(
     context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
     """Create topics. Any replication factor is accepted, because the store does the replication."""
-    names = [topic.name for topic in request.topics]
-    topics = []
-    for topic in request.topics:
-        if names.count(topic.name) > 1:
+    named = Counter(topic.name for topic in request.topics)
+
+    async def create(topic: NewTopic) -> NewTopicResponse:
+        if named[topic.name] > 1:
             refused: Refused | None = Refused(Error.INVALID_REQUEST, f"{topic.name} is named twice")
         else:
             refused = await _refusal(_create(context, topic, validate_only=request.validate_only))
-        if refused is not None:
-            context.warn(topic.name, refused.reason, refused.message)
-        topics.append(
-            NewTopicResponse(
-                name=topic.name,
-                error_code=Error.NONE if refused is None else refused.reason,
-                error_message=None if refused is None else refused.message,
-            )
+        if refused is None:
+            return NewTopicResponse(name=topic.name)
+        context.warn(topic.name, refused.reason, refused.message)
+        return NewTopicResponse(
+            name=topic.name, error_code=refused.reason, error_message=refused.message
         )
+
+    topics = await in_waves(
+        create, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(_partitions_of(topic), 1)
+    )
     return CreateTopicsResponse(topics=topics)
+
+
+def _partitions_of(topic: NewTopic) -> int:
+    count = len(topic.assignments) or topic.num_partitions
+    return DEFAULT_PARTITIONS if count == -1 else count
 
 
 async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
     if not is_name(topic.name):
         raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
-    count = len(topic.assignments) or topic.num_partitions
-    if count == -1:
-        count = DEFAULT_PARTITIONS
+    count = _partitions_of(topic)
     if count < 1:
         raise Refused(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
@@ -166,6 +177,7 @@ async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bo
     # Scripts look for this exact text.
     there = Refused(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if validate_only:
+        check(context, Right.MANAGE, topic.name)
         if await context.topics.find([topic.name]):
             raise there
         return
@@ -190,42 +202,54 @@ async def delete_topics(
     context: RequestContext, request: DeleteTopicsRequest
 ) -> DeleteTopicsResponse:
     """Delete topics with all their partitions."""
-    responses = []
-    for name in request.topic_names:
+
+    async def delete(name: str) -> DeletedTopic:
         refused = await _refusal(_delete(context, name))
-        code = Error.NONE if refused is None else refused.reason
-        responses.append(DeletedTopic(name=name, error_code=code))
-    return DeleteTopicsResponse(responses=responses)
+        return DeletedTopic(name=name, error_code=Error.NONE if refused is None else refused.reason)
+
+    names = dict.fromkeys(request.topic_names)
+    return DeleteTopicsResponse(responses=await in_waves(delete, names, TOPICS_AT_ONCE))
 
 
 async def _delete(context: RequestContext, name: str) -> None:
-    if not await context.topics.find([name]):
-        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+    await managed_topic(context, name)
     await context.topics.delete(name)
+
+
+async def managed_topic(context: RequestContext, name: str) -> Topic:
+    """Return a topic that the client wants to change. Raises: Refused.
+
+    The permission is checked first, so that an attempt on a hidden topic is audited as well.
+    """
+    check(context, Right.MANAGE, name)
+    found = await context.topics.find([name])
+    if not found:
+        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no channel {name!r}")
+    return found[0]
 
 
 async def create_partitions(
     context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Add partitions to topics."""
-    results = []
-    for topic in request.topics:
+
+    async def grow(topic: GrownTopic) -> GrownTopicResponse:
         refused = await _refusal(_grow(context, topic, validate_only=request.validate_only))
-        results.append(
-            GrownTopicResponse(
-                name=topic.name,
-                error_code=Error.NONE if refused is None else refused.reason,
-                error_message=None if refused is None else refused.message,
-            )
+        if refused is None:
+            return GrownTopicResponse(name=topic.name)
+        context.warn(topic.name, refused.reason, refused.message)
+        return GrownTopicResponse(
+            name=topic.name, error_code=refused.reason, error_message=refused.message
         )
+
+    results = await in_waves(
+        grow, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(topic.count, 1)
+    )
     return CreatePartitionsResponse(results=results)
 
 
 async def _grow(context: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
-    known = await context.topics.find([topic.name])
-    if not known:
-        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic.name}")
-    count = len(known[0].partitions)
+    count = len((await managed_topic(context, topic.name)).partitions)
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; it can only get more"
         raise Refused(Error.INVALID_PARTITIONS, text)

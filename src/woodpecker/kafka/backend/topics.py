@@ -17,6 +17,7 @@ from woodpecker.errors import (
 from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Refused, Topic, is_name
 from woodpecker.kafka.topic_settings import NEED_ACTIVATION, OWN_LOG
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
@@ -46,6 +47,7 @@ from woodpecker.streaming.requests import (
 ANSWER_MS = 15_000  # Kafka clients give up after 30 s
 MOST_REMEMBERED = 100_000
 LOOK_MS = 50.0
+LOCATED_AT_ONCE = 256  # partitions
 
 Reply = TypeVar("Reply")
 
@@ -93,6 +95,8 @@ class ChannelTopics:
             return ()
         found = await self._ask(Locate(names=wanted), "find topics")
         heads = [channel for channel in found.channels if not channel.topic]
+        unknown = [head for head in heads if head.partitions > 1 and head.vcid not in self._parts]
+        await in_waves(self._parts_of, unknown, LOCATED_AT_ONCE, lambda head: head.partitions)
         return [self._topic(head, await self._parts_of(head)) for head in heads]
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
