@@ -10,6 +10,7 @@ from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
+from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
@@ -57,6 +58,7 @@ class RequestContext:
     authorizer: Authorizer
     auto_create: bool = True
     limit_log: LimitLog = field(default_factory=LimitLog)
+    topic_names: TopicNames = field(default_factory=TopicNames)
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
         """Log for the operator why this client's request about a topic was refused."""

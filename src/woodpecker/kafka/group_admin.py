@@ -13,6 +13,7 @@ from typing import Any, Self
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.client import KafkaClient, Login, connect
+from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
@@ -39,6 +40,7 @@ from woodpecker.runtime.runtime import Runtime, SystemRuntime
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 DEAD = "Dead"
+NO_COMMIT = -1
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
 Address = tuple[str, int]
@@ -50,7 +52,9 @@ class Progress:
     """Describes a group's committed offset and lag in one partition.
 
     Attributes:
-        messages: The number of messages between the committed offset and the end.
+        offset: The committed offset, or -1 if there is none.
+        messages: The number of messages between the committed offset and the end. Without a
+            commit, it is the number of all messages that the partition keeps.
         seconds: The age of the first of them, or None if there is none or it cannot be read.
     """
 
@@ -140,7 +144,17 @@ class GroupAdmin:
             listed = await self._ask(broker, ListGroupsRequest())
             _check(listed.error_code, "all groups")
             names |= {one.group_id for one in listed.groups}
-        return [await self.describe(name) for name in sorted(names)]
+        by_home: dict[Address, list[str]] = defaultdict(list)
+        for name in sorted(names):
+            by_home[await self._home(name)].append(name)
+        described = []
+        for home, groups in by_home.items():
+            for found in (await self._ask(home, DescribeGroupsRequest(groups=groups))).groups:
+                _check(found.error_code, found.group_id)
+                # A group may have been deleted since it was listed.
+                if found.group_state != DEAD:
+                    described.append(await self._facts(home, found))
+        return sorted(described, key=lambda facts: facts.group)
 
     async def exists(self, group: str) -> bool:
         """Return whether the group has members or committed offsets."""
@@ -152,13 +166,7 @@ class GroupAdmin:
         found = await self._look_at(home, group)
         if found.group_state == DEAD:
             raise _missing(group)
-        return GroupFacts(
-            group=group,
-            state=found.group_state,
-            type=found.protocol_type,
-            clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
-            partitions=await self._progress(await self._committed(home, group)),
-        )
+        return await self._facts(home, found)
 
     async def reset(
         self, group: str, topic: str, time: int | None, offset: int | None, partition: int | None
@@ -186,19 +194,20 @@ class GroupAdmin:
             NotFound: The topic or partition does not exist.
             OutOfRange: The offset lies beyond the end of every partition.
         """
-        places = [place for place in await self._leaders([topic]) if partition in (None, place[1])]
+        leaders = await self._leaders([topic])
+        places = [place for place in leaders if partition in (None, place[1])]
         if not places:
             what = "topic" if partition is None else f"partition {partition} of topic"
             raise NotFound(f"there is no {what} {topic!r}: see `woodpecker channel list`")
-        ends = await self._offsets(places, LATEST)
+        ends = await self._offsets(places, LATEST, leaders)
         if offset is None:
             assert time is not None
-            found = await self._offsets(places, time)
+            found = await self._offsets(places, time, leaders)
         elif offset > (end := max(ends.values(), default=0)):
             text = f"offset {offset} lies beyond the end of {topic!r}, which is {end}"
             raise OutOfRange(f"{text}: {_instead_of(offset)}", tail=end)
         else:
-            begins = await self._offsets(places, EARLIEST)
+            begins = await self._offsets(places, EARLIEST, leaders)
             found = {place: min(max(offset, begins[place]), ends[place]) for place in places}
         return {place: ends[place] if at < 0 else at for place, at in found.items()}
 
@@ -209,6 +218,24 @@ class GroupAdmin:
         _check(result.error_code, group)
 
     # --- internals ---
+
+    async def _facts(self, home: Address, found: DescribedGroup) -> GroupFacts:
+        committed = await self._committed(home, found.group_id)
+        topics = {topic for topic, _ in committed}
+        # A group that subscribes reads whole topics, also partitions in which it has no commit yet.
+        # Other programs choose their partitions, which only their commits reveal.
+        subscribes = found.protocol_type == CONSUMER
+        for member in found.members if subscribes else ():
+            topics.update(topics_in(member.member_metadata) or ())
+        leaders = await self._leaders(topics)
+        offsets = dict.fromkeys(leaders if subscribes else (), NO_COMMIT) | committed
+        return GroupFacts(
+            group=found.group_id,
+            state=found.group_state,
+            type=found.protocol_type,
+            clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
+            partitions=await self._progress(offsets, leaders),
+        )
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:
         found: DescribedGroup
@@ -251,13 +278,17 @@ class GroupAdmin:
             is_of_topic = one.error_code == Error.TOPIC_AUTHORIZATION_FAILED
             _check(one.error_code, topic if is_of_topic else group)
 
-    async def _progress(self, committed: dict[Place, int]) -> list[Progress]:
-        ends = await self._offsets(committed, LATEST)
-        leaders = await self._leaders({topic for topic, _ in committed})
+    async def _progress(
+        self, committed: dict[Place, int], leaders: dict[Place, Address]
+    ) -> list[Progress]:
+        ends = await self._offsets(committed, LATEST, leaders)
+        unread = [place for place, offset in committed.items() if offset == NO_COMMIT]
+        begins = await self._offsets(unread, EARLIEST, leaders)
         progress = []
         for place, offset in sorted(committed.items()):
+            first = max(begins.get(place, offset), 0)
             end = max(ends.get(place, offset), 0)
-            seconds = await self._age_s(leaders[place], place, offset) if end > offset else None
+            seconds = await self._age_s(leaders[place], place, first) if end > first else None
             topic, partition = place
             progress.append(
                 Progress(
@@ -265,7 +296,7 @@ class GroupAdmin:
                     partition=partition,
                     offset=offset,
                     end=end,
-                    messages=max(end - offset, 0),
+                    messages=max(end - first, 0),
                     seconds=seconds,
                 )
             )
@@ -285,10 +316,9 @@ class GroupAdmin:
         }
 
     async def _offsets(
-        self, places: Sequence[Place] | dict[Place, int], time: int
+        self, places: Sequence[Place] | dict[Place, int], time: int, leaders: dict[Place, Address]
     ) -> dict[Place, int]:
         """Return each partition's first offset at or after ``time``, or -1 if there is none."""
-        leaders = await self._leaders({topic for topic, _ in places})
         asked: dict[Address, dict[str, list[ListOffsetsPartition]]] = defaultdict(
             lambda: defaultdict(list)
         )

@@ -26,6 +26,8 @@ class Session:
         is_bare: Whether that login's messages have no header, as after SaslHandshake version 0.
         certified: The common names in the client's certificate, if it was asked for one.
         producers: What the back end remembers about this connection.
+        set_offsets: The (group, topic) pairs for which the audit log already says that this client
+            commits offsets without being a group member.
         on_close: Is called when the connection has ended, to release what it holds.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
@@ -44,5 +46,6 @@ class Session:
     is_bare: bool = False
     certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)
+    set_offsets: set[tuple[str, str]] = field(default_factory=set)
     on_close: Callable[[], None] = lambda: None
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

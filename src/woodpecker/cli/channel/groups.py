@@ -65,7 +65,14 @@ def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> Non
     members = "\n".join(map(one_line, found.clients)) or "none"
     print_facts({"group": one_line(group), "state": found.state, "members": members})
     rows = [
-        (one.topic, one.partition, one.offset, one.end, one.messages, _seconds(one.seconds))
+        (
+            one.topic,
+            one.partition,
+            _offset(one.offset),
+            one.end,
+            one.messages,
+            _seconds(one.seconds),
+        )
         for one in found.partitions
     ]
     print_table(("topic", "partition", "offset", "end", "messages", "behind"), rows)
@@ -196,6 +203,10 @@ def _facts(found: GroupFacts) -> dict[str, Any]:
 
 def _place(place: Place, offset: int) -> dict[str, Any]:
     return {"topic": place[0], "partition": place[1], "offset": offset}
+
+
+def _offset(offset: int) -> int | str:
+    return "none" if offset < 0 else offset
 
 
 def _seconds(seconds: float | None) -> str:

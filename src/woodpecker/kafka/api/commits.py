@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_error
+from woodpecker.kafka.api.group_access import GroupAccess, all_topics, is_readable, topic_error
 from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import Later
@@ -42,8 +42,10 @@ from woodpecker.kafka.wire.groups_api import (
 from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups import Group as StoredGroup
 
 METADATA_MAX_BYTES = 4096
+AUDITED_MAX_COUNT = 10_000  # for each connection
 PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
 
@@ -68,7 +70,7 @@ async def commit(context: RequestContext, request: OffsetCommitRequest) -> Offse
             errors[key] = denied[name] or _commit_error(key, one, known)
             if not errors[key]:
                 offsets[known[key]] = _committed(one)
-        error = await _write(context, request, offsets)
+        error = await _write(context, request, offsets, known)
     except Refused as refused:
         error = group_error_of(refused)
     return OffsetCommitResponse(topics=_errors(request.topics, errors, error))
@@ -93,7 +95,10 @@ def _committed(one: CommittedPartition) -> Committed:
 
 
 async def _write(
-    context: RequestContext, request: OffsetCommitRequest, offsets: Mapping[int, Committed]
+    context: RequestContext,
+    request: OffsetCommitRequest,
+    offsets: Mapping[int, Committed],
+    known: Mapping[tuple[str, int], int],
 ) -> Error:
     """Write the offsets if the member may commit, and return the error code. Raises: Refused."""
     if not request.group_id:
@@ -112,8 +117,42 @@ async def _write(
     if error:
         await running.log.prove()
     elif offsets:
+        before = running.log.groups.get(request.group_id)
         await running.log.commit(request.group_id, offsets)
+        if generation < 0:
+            _audit(context, request.group_id, before, offsets, known)
     return error
+
+
+def _audit(
+    context: RequestContext,
+    group: str,
+    before: StoredGroup | None,
+    offsets: Mapping[int, Committed],
+    known: Mapping[tuple[str, int], int],
+) -> None:
+    """Audit a commit from outside the group, which is how every tool resets a group.
+
+    Consumers that choose their own partitions commit the same way, every few seconds. So only a
+    connection's first commit to a topic is recorded, and each one that moves an offset back.
+    """
+    if context.authorizer.is_open:
+        return
+    old, audited = dict(() if before is None else before.offsets), context.session.set_offsets
+    topics = {
+        topic
+        for (topic, _), vcid in known.items()
+        if vcid in offsets
+        and (
+            (group, topic) not in audited
+            or offsets[vcid].offset < old.get(vcid, offsets[vcid]).offset
+        )
+    }
+    if len(audited) > AUDITED_MAX_COUNT:
+        audited.clear()
+    for topic in sorted(topics):
+        audited.add((group, topic))
+        note(context, f"set offsets in {topic} of group", group)
 
 
 def _errors(
@@ -171,11 +210,13 @@ async def _look_up(context: RequestContext, request: OffsetFetchRequest) -> Offs
     """Build the response in one attempt. Raises: Refused."""
     check_group(context, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
+    offsets = await context.groups.committed(request.group_id)
     if request.topics is None:
-        topics = await context.topics.list()
+        topics = await context.topics.find(
+            await context.topic_names.of(offsets, all_topics(context))
+        )
     else:
         topics = await context.topics.find(list(asked))
-    offsets = await context.groups.committed(request.group_id)
     vcids = _vcids([topic for topic in topics if is_readable(context, topic.name)])
     # A topic that is hidden from the client has no offset, like one that does not exist.
     errors = {

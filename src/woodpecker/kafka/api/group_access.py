@@ -13,10 +13,16 @@ from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import Group, Member
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import Refused, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
+
+
+def all_topics(context: RequestContext) -> Topics:
+    """Return the topics of the service, including those that are hidden from the client."""
+    topics = context.topics
+    return topics.unfiltered if isinstance(topics, SeenTopics) else topics
 
 
 def is_readable(context: RequestContext, topic: str) -> bool:
@@ -46,8 +52,7 @@ class GroupAccess:
     async def load(self) -> None:
         """Map vcids to topic names, because offsets are stored by vcid. Raises: Refused."""
         if self._names is None and not self._is_unlimited:
-            topics = self._context.topics
-            found = await (topics.unfiltered if isinstance(topics, SeenTopics) else topics).list()
+            found = await all_topics(self._context).list()
             self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
     def is_hidden(self, group: Group, stored: StoredGroup | None) -> bool:

@@ -24,11 +24,19 @@ def topics_of(member: Member) -> frozenset[str] | None:
         return None
     topics: set[str] = set()
     for _, metadata in member.protocols:
-        try:
-            topics.update(decode(Subscription, 0, memoryview(metadata)).topics)
-        except Malformed:
+        named = topics_in(metadata)
+        if named is None:
             return None
+        topics.update(named)
     return frozenset(topics)
+
+
+def topics_in(metadata: bytes) -> Sequence[str] | None:
+    """Return the topics that a consumer's metadata names, or None if it cannot be read."""
+    try:
+        return decode(Subscription, 0, memoryview(metadata)).topics
+    except Malformed:
+        return None
 
 
 def is_subscribed(group: Group, topic: str) -> bool:

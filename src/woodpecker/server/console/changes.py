@@ -92,7 +92,9 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
             return await _do(backend, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
         wanted = await admin.places(topic, time_ms, offset, partition)
-    now = {(part.topic, part.partition): part.offset for part in group.partitions}
+    now = {
+        (part.topic, part.partition): part.offset for part in group.partitions if part.offset >= 0
+    }
     steps = [at - now.get(place, at) for place, at in wanted.items()]
     again, skipped = -sum(min(step, 0) for step in steps), sum(max(step, 0) for step in steps)
     effect = f"{again:,} messages come again and {skipped:,} are skipped."

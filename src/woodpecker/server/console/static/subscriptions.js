@@ -64,7 +64,8 @@ export function SubscriptionsPart({ name }) {
   </section>`;
 }
 
-const placeOf = (part, of) => (of > 1 ? `${part.partition}: ${part.offset}` : String(part.offset));
+const offsetOf = (part) => (part.offset < 0 ? "no commit" : String(part.offset));
+const placeOf = (part, of) => (of > 1 ? `${part.partition}: ${offsetOf(part)}` : offsetOf(part));
 
 // Groups that read it as a topic; nothing for those who may not know of groups.
 function GroupsPart({ name }) {

@@ -1,0 +1,37 @@
+"""Finds topics by the vcids of their partitions, under which groups store their offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from woodpecker.kafka.ports import Topics
+
+DELETED = ""
+
+
+class TopicNames:
+    """Remembers the topic of each vcid, which never changes. All connections share one."""
+
+    def __init__(self) -> None:
+        self._names: dict[int, str] = {}
+
+    async def of(self, vcids: Collection[int], topics: Topics) -> list[str]:
+        """Return the sorted names of the topics that have, or once had, these partitions.
+
+        All topics are listed only if one of the vcids is new.
+
+        Args:
+            vcids: Each of them must have been a partition before this call.
+            topics: All topics of the service, not only those that one user sees.
+
+        Raises:
+            Refused: The topics cannot be listed.
+        """
+        if not all(vcid in self._names for vcid in vcids):
+            listed = {
+                one.vcid: topic.name for topic in await topics.list() for one in topic.partitions
+            }
+            # A partition that is no longer listed never comes back.
+            deleted = [vcid for vcid, name in self._names.items() if name == DELETED]
+            self._names = dict.fromkeys([*deleted, *vcids], DELETED) | listed
+        return sorted({self._names[vcid] for vcid in vcids} - {DELETED})
