@@ -251,3 +251,14 @@ async def test_users_see_what_they_may_read_and_nobody_else_sees_anything(tmp_pa
                 await asyncio.sleep(0.1)
     finally:
         service.cleanup()
+
+
+async def test_a_channel_shows_the_settings_that_are_not_enforced(service):
+    settings = {"kafka.retention.bytes": "1000", "kafka.segment.ms": "1"}
+    async with connect([service.address]) as client:
+        await client.create_channel("sized", attributes=settings)
+        try:
+            found = await api(service, "/channels/sized")
+        finally:
+            await client.delete_channel("sized")
+    assert list(found["not_enforced"]) == ["retention.bytes"]

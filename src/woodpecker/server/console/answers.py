@@ -168,13 +168,17 @@ class Channels(Answer):
 
 
 class ChannelDetail(Answer):
-    """One channel, with the member that serves it and where its next message will be: in the partition asked for."""
+    """One channel, with the member that serves it and where its next message will be: in the partition asked for.
+
+    ``not_enforced`` maps each Kafka setting of the channel that has no effect to the reason.
+    """
 
     channel: Channel
     member: str
     tail: str
     bytes_s: float
     lag_ms: int
+    not_enforced: dict[str, str]
 
 
 class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -249,7 +253,7 @@ class Subscriptions(Answer):
 
 
 class GroupPartition(Answer):
-    """How far a group is in one partition of a topic; ``offset``: the next one it reads."""
+    """How far a group is in one partition of a topic; ``offset``: the next one it reads, or -1 without a commit."""
 
     topic: str
     partition: int

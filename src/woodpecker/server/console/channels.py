@@ -5,11 +5,13 @@ from __future__ import annotations
 import shlex
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
+from woodpecker.kafka.topic_settings import caveats
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate
@@ -48,6 +50,9 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         tail=place_text(tail),
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
+        not_enforced=caveats(
+            settings_of(info.attributes, info.retention_age_s), active_settings(info.attributes)
+        ),
     )
 
 

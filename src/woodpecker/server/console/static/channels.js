@@ -81,6 +81,10 @@ export function ChannelPage({ name, part = "" }) {
           html`<${Text} value=${key} />`,
           html`<${Text} value=${value} />`,
         ]),
+        ...Object.entries(found.not_enforced).map(([name, reason]) => [
+          "not enforced",
+          html`<${Text} value=${`${name}: ${reason}`} />`,
+        ]),
       ]}
     />`}
     <nav class="tabs" aria-label="Parts of the channel">
