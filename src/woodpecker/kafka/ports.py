@@ -31,6 +31,7 @@ __all__ = [
     "NewBatch",
     "Partition",
     "PartitionInfo",
+    "PartitionLog",
     "Partitions",
     "Reason",
     "Refused",
@@ -268,6 +269,17 @@ class Outcome(Protocol):
         """Call ``told`` when the outcome is known. It must not raise or produce a batch."""
 
 
+class PartitionLog(Protocol):
+    """Stands for the log that holds several partitions, during one term of its leader."""
+
+    def revision(self) -> object:
+        """Return a value that changes when partitions may have changed without calling watchers.
+
+        That happens when the log is trimmed, records expire or the leader stops. Like an empty
+        fetch, this call makes a leader that was replaced find that out.
+        """
+
+
 class Partition(Protocol):
     """Writes and reads a partition that this member leads, during one leader epoch.
 
@@ -278,6 +290,10 @@ class Partition(Protocol):
     vcid: int
     leader_epoch: int
     rules: BatchRules
+
+    @property
+    def log(self) -> PartitionLog:
+        """The log that holds this partition."""
 
     @property
     def end(self) -> int:
@@ -323,6 +339,7 @@ class Partition(Protocol):
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
         """Call ``on_more`` whenever there is more to fetch, and when the leader's term ends.
 
+        It is also called when records or the partition are deleted, or its retention changes.
         Return a function that stops the calls.
         """
 

@@ -36,6 +36,13 @@ class MemoryPartition:
     is_stalled: bool = False
 
     @property
+    def log(self):
+        return self
+
+    def revision(self):
+        return self.start, self.leader_epoch
+
+    @property
     def end(self):
         last = self.batches[-1] if self.batches else None
         return 0 if last is None else last.base_offset + last.count

@@ -1,44 +1,82 @@
-"""Handles Fetch, which responds once there is enough data or the client's wait is over."""
+"""Handles Fetch, which responds once there is enough data or the client's wait is over.
+
+Only partitions that have changed are read. ``idle_partitions.py`` has the responses for the others.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Sequence
+from itertools import compress, count
+from operator import not_
+from typing import cast
+
+from msgspec import Struct
 
 from woodpecker.codec.kafka_records import head_with
-from woodpecker.kafka.api.login import open_partition
+from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Fetched, Partition, Refused, StoredBatch
+from woodpecker.kafka.idle_partitions import Watched
+from woodpecker.kafka.ports import Fetched, Refused
+from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     FetchPartition,
     FetchPartitionResponse,
     FetchRequest,
     FetchResponse,
+    FetchTopic,
     FetchTopicResponse,
 )
-from woodpecker.kafka.wire.tables import Part
+from woodpecker.kafka.wire.tables import encode
 from woodpecker.streaming.core.access import Right
 
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
 FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 _PATCHED = 16
+_UNKNOWN = Fetched(batches=(), start=-1, end=-1)  # for partitions after the response is full
 
 
-@dataclass(slots=True)
-class _Asked:
-    """Tracks one partition of a request. ``is_due`` means that it may have unseen records."""
+class _Read(Struct):
+    """Holds the encoded response for a partition that is not idle.
 
-    topic: str
-    asked: FetchPartition
-    partition: Partition | None = None
-    found: Fetched | None = None
-    error: Error = Error.NONE
-    size: int = 0
-    is_due: bool = True
+    While the Fetch waits, it stays valid for as long as ``watched`` is current.
+    """
+
+    parts: Sequence[Part]
+    size_bytes: int = 0
+    watched: Watched | None = None
+
+
+class _Topic:
+    """Tracks one topic of a request. Partitions are known by their position in it.
+
+    Attributes:
+        idle: The cached response for each partition, or None if it is among ``reads``.
+    """
+
+    __slots__ = ("idle", "name", "reads", "rows")
+
+    def __init__(self, asked: FetchTopic) -> None:
+        self.name = asked.topic
+        self.rows = cast("Rows[FetchPartition]", asked.partitions)
+        self.idle: list[bytes | None] = []
+        self.reads: dict[int, _Read] = {}
+
+    def response(self) -> FetchTopicResponse:
+        """Join the responses of all partitions, without copying any records."""
+        idle = cast("list[bytes]", self.idle)
+        parts: list[Part] = []
+        begin = 0
+        for position, read in self.reads.items():
+            parts.append(b"".join(idle[begin:position]))
+            parts += read.parts
+            begin = position + 1
+        parts.append(b"".join(idle[begin:]))
+        partitions = cast("Sequence[FetchPartitionResponse]", Encoded(len(idle), parts))
+        return FetchTopicResponse(topic=self.name, partitions=partitions)
 
 
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
@@ -46,160 +84,147 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
 
     Fetch sessions are not supported, which the response says with session id 0.
     """
-    asked = [_Asked(topic.topic, one) for topic in request.topics for one in topic.partitions]
-    look = _FetchPoll(context, request, asked)
-    try:
-        await look.run()
-    finally:
-        look.stop()
-    topics: dict[str, list[FetchPartitionResponse]] = {}
-    for one in asked:
-        topics.setdefault(one.topic, []).append(_response(one))
-    return FetchResponse(
-        responses=[
-            FetchTopicResponse(topic=name, partitions=partitions)
-            for name, partitions in topics.items()
-        ]
-    )
+    topics = [_Topic(topic) for topic in request.topics if topic.partitions]
+    await _FetchPoll(context, request).run(topics)
+    return FetchResponse(responses=[topic.response() for topic in topics])
 
 
 class _FetchPoll:
     """Polls the partitions of a Fetch until it has enough data, an error, or no time left."""
 
-    def __init__(self, context: RequestContext, request: FetchRequest, asked: list[_Asked]) -> None:
+    def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context = context
-        self._asked = asked
+        self._cache = context.session.idle_partitions
+        self._version = context.session.version
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._min_bytes = min(request.min_bytes, self._max_bytes)
         now = context.runtime.monotonic_ms()
         self._deadline = now + min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
         self._size = 0  # bytes found in all partitions
-        self._more = asyncio.Event()
-        self._watches: list[Callable[[], None]] = []
+        self._is_due = False  # set by an error, a backlog, or the end of the wait
 
-    async def run(self) -> None:
-        """Read each partition, then read again those that get new records during the wait."""
+    async def run(self, topics: Sequence[_Topic]) -> None:
+        """Read what has changed, and do so again after each change during the wait."""
+        cache = self._cache
         while True:
-            self._more.clear()
-            for one in self._asked:
-                if one.is_due:
-                    one.is_due = False
-                    await self._look_at(one)
+            cache.changed.clear()
+            cache.revalidate(self._version)
+            for topic in topics:
+                await self._update(topic)
             left_ms = self._deadline - self._context.runtime.monotonic_ms()
-            if self._is_enough() or left_ms <= 0:
+            if self._is_due or self._size >= self._min_bytes or left_ms <= 0:
                 return
-            self._watch()
-            if not await self._wait(left_ms):
-                return
+            timer = asyncio.get_running_loop().call_later(left_ms / 1000, self._time_out)
+            try:
+                await cache.changed.wait()
+            finally:
+                timer.cancel()
 
-    def stop(self) -> None:
-        """Stop watching the partitions."""
-        for unwatch in self._watches:
-            unwatch()
+    def _time_out(self) -> None:
+        self._is_due = True
+        self._cache.changed.set()
 
-    def _is_enough(self) -> bool:
-        return self._size >= self._min_bytes or any(
-            one.error or _has_more(one) for one in self._asked
-        )
-
-    async def _look_at(self, one: _Asked) -> None:
-        others = self._size - one.size
-        room = self._max_bytes - others
-        if room <= 0:
-            return
-        left_ms = max(self._deadline - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
+    async def _update(self, topic: _Topic) -> None:
+        earlier, topic.reads = topic.reads, {}
         try:
-            if one.partition is None:
-                one.partition = await open_partition(
-                    self._context, Right.READ, one.topic, one.asked.partition
-                )
-            one.error = _epoch_error(one)
-            if one.error:
-                return
-            size = min(one.asked.partition_max_bytes, room)
-            one.found = await one.partition.fetch(one.asked.fetch_offset, size, int(left_ms))
-        except Refused as error:
-            one.error = fetch_error_of(error)
-            self._context.warn(one.topic, one.error, error.message)
+            check(self._context, Right.READ, topic.name)
+        except Refused as refusal:
+            self._size -= sum(read.size_bytes for read in earlier.values())
+            topic.idle = [None] * len(topic.rows)
+            for position, asked in enumerate(topic.rows):
+                topic.reads[position] = self._refused(topic.name, asked, refusal)
             return
-        one.size = sum(len(batch.data) for batch in one.found.batches)
-        if one.size > room and others:
+        topic.idle = list(map(self._cache.responses(topic.name).get, topic.rows.encoded))
+        for position in list(compress(count(), map(not_, topic.idle))):
+            read = earlier.get(position)
+            if read is not None and read.watched is not None and read.watched.is_current:
+                topic.reads[position] = read
+                continue
+            if read is not None:
+                self._size -= read.size_bytes
+            asked = topic.rows[position]
+            watched = self._cache.watched(topic.name, asked.partition)
+            # The client has moved past the batches that it got, and nothing has come since.
+            if watched is not None and _is_at_end(asked, watched):
+                self._remember(topic, position, watched)
+                continue
+            try:
+                await self._read(topic, position, asked)
+            except Refused as refusal:
+                topic.reads[position] = self._refused(topic.name, asked, refusal)
+
+    async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
+        """Read one partition as far as the response has room. Raises: Refused."""
+        context, index = self._context, asked.partition
+        room = self._max_bytes - self._size
+        if room <= 0 and self._size:
+            topic.reads[position] = _Read(self._encoded(index, _UNKNOWN))
+            return
+        partition = await context.partitions.open(topic.name, index)
+        _check_epoch(asked, partition.leader_epoch)
+        watched = self._cache.watch(topic.name, index, partition)
+        left_ms = max(self._deadline - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
+        found = await partition.fetch(
+            asked.fetch_offset, min(asked.partition_max_bytes, room), int(left_ms)
+        )
+        watched.at_end = Fetched(batches=(), start=found.start, end=found.end)
+        if asked.fetch_offset == found.end:
+            self._remember(topic, position, watched)
+            return
+        size = sum([len(batch.data) for batch in found.batches])
+        if size > room and self._size:
             # Only the first batch of a response may exceed the size limit.
-            one.found, one.size = _without_batches(one.found), 0
-        self._size = others + one.size
+            found, size = watched.at_end, 0
+        self._size += size
+        self._is_due = self._is_due or _has_more(found)
+        topic.reads[position] = _Read(self._encoded(index, found), size, watched)
 
-    def _watch(self) -> None:
-        if self._watches:
-            return
-        for one in self._asked:
-            if one.partition is not None:
-                self._watches.append(one.partition.watch(self._notifier_for(one)))
-        # Records that arrived between the read and the watch triggered no notification.
-        for one in self._asked:
-            if one.partition and one.found and one.partition.end > one.found.end:
-                self._notifier_for(one)()
+    def _remember(self, topic: _Topic, position: int, watched: Watched) -> None:
+        assert watched.at_end is not None
+        response = topic.idle[position] = b"".join(self._encoded(watched.index, watched.at_end))
+        self._cache.remember(watched, topic.rows.encoded[position], response)
 
-    def _notifier_for(self, one: _Asked) -> Callable[[], None]:
-        def ring() -> None:
-            one.is_due = True
-            self._more.set()
+    def _refused(self, topic: str, asked: FetchPartition, refusal: Refused) -> _Read:
+        self._is_due = True
+        error = fetch_error_of(refusal)
+        self._context.warn(topic, error, refusal.message)
+        response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
+        return _Read(encode(response, self._version))
 
-        return ring
-
-    async def _wait(self, left_ms: float) -> bool:
-        try:
-            async with asyncio.timeout(left_ms / 1000):
-                await self._more.wait()
-        except TimeoutError:
-            return False
-        return True
-
-
-def _has_more(one: _Asked) -> bool:
-    """Return whether the partition has a backlog beyond what was found, so waiting is useless."""
-    if one.found is None:
-        return False
-    reached = one.asked.fetch_offset
-    if one.found.batches:
-        last = one.found.batches[-1]
-        reached = last.base_offset + last.count
-    return reached < one.found.end
-
-
-def _epoch_error(one: _Asked) -> Error:
-    """Compare the client's leader epoch with ours. An error makes it refresh its metadata."""
-    assert one.partition is not None
-    epoch = one.asked.current_leader_epoch
-    if epoch in (-1, one.partition.leader_epoch):
-        return Error.NONE
-    is_old = epoch < one.partition.leader_epoch
-    return Error.FENCED_LEADER_EPOCH if is_old else Error.UNKNOWN_LEADER_EPOCH
-
-
-def _without_batches(found: Fetched) -> Fetched:
-    return Fetched(batches=(), start=found.start, end=found.end)
-
-
-def _response(one: _Asked) -> FetchPartitionResponse:
-    if one.error:
-        return FetchPartitionResponse(partition_index=one.asked.partition, error_code=one.error)
-    if one.found is None:  # the response had no room left for this partition
-        end = -1 if one.partition is None else one.partition.end
-        return FetchPartitionResponse(
-            partition_index=one.asked.partition, high_watermark=end, last_stable_offset=end
+    def _encoded(self, index: int, found: Fetched) -> list[Part]:
+        records: list[Part] = []
+        for batch in found.batches:
+            head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
+            records += head, memoryview(batch.data)[_PATCHED:]
+        response = FetchPartitionResponse(
+            partition_index=index,
+            high_watermark=found.end,
+            last_stable_offset=found.end,
+            log_start_offset=found.start,
+            records=records,
         )
-    parts: list[Part] = []
-    for batch in one.found.batches:
-        parts += _parts_of(batch)
-    return FetchPartitionResponse(
-        partition_index=one.asked.partition,
-        high_watermark=one.found.end,
-        last_stable_offset=one.found.end,
-        log_start_offset=one.found.start,
-        records=parts,
+        return encode(response, self._version)
+
+
+def _is_at_end(asked: FetchPartition, watched: Watched) -> bool:
+    return (
+        watched.at_end is not None
+        and asked.fetch_offset == watched.at_end.end
+        and asked.current_leader_epoch in (-1, watched.leader_epoch)
     )
 
 
-def _parts_of(batch: StoredBatch) -> tuple[Part, Part]:
-    head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
-    return head, memoryview(batch.data)[_PATCHED:]
+def _has_more(found: Fetched) -> bool:
+    """Return whether a partition that is not at its end has a backlog, so waiting is useless."""
+    if not found.batches:
+        return True
+    last = found.batches[-1]
+    return last.base_offset + last.count < found.end
+
+
+def _check_epoch(asked: FetchPartition, leader_epoch: int) -> None:
+    """Raise Refused if the client knows another leader epoch, so that it refreshes its metadata."""
+    epoch = asked.current_leader_epoch
+    if epoch not in (-1, leader_epoch):
+        error = Error.FENCED_LEADER_EPOCH if epoch < leader_epoch else Error.UNKNOWN_LEADER_EPOCH
+        raise Refused(error, f"the leader epoch is {leader_epoch}, not {epoch}")

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
+from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import Refused
@@ -28,11 +29,13 @@ class _Led:
     def __init__(self, leader: PchannelLeader) -> None:
         self.leader = leader
         self.producing = BatchAppender(leader)
+        self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
         # Each topic's record is kept with the tail seq at which it was read.
         self.topics: dict[str, tuple[VchannelRecord, int]] = {}
         leader.runtime.spawn(self._watch(), f"Kafka's readers of {leader.name}")
         self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
+        self._older.add_done_callback(lambda _: self.log.note_change())
 
     async def _watch(self) -> None:
         await self.leader.ended.wait()
@@ -147,7 +150,7 @@ class LedPartitions:
             led = self._led[known.pchannel] = _Led(leader)
         if known.vcid not in led.partitions:
             led.partitions[known.vcid] = LedPartition(
-                leader, known.vcid, led.producing, known.epoch
+                leader, known.vcid, led.producing, led.log, known.epoch
             )
         return led.partitions[known.vcid]
 

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from woodpecker.kafka.backend.fetcher import BatchFetcher
+from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.starts import kept_from
-
-LOOK_MS = 10_000.0  # how often retention by age may move the log start
 
 
 class OffsetLocator:
@@ -22,14 +20,16 @@ class OffsetLocator:
             nothing [C37].
     """
 
-    def __init__(self, leader: PchannelLeader, vcid: int, fetching: BatchFetcher) -> None:
+    def __init__(
+        self, leader: PchannelLeader, vcid: int, fetching: BatchFetcher, log: LogState
+    ) -> None:
         self.ignores_age = False
         self._leader = leader
         self._vcid = vcid
         self._fetching = fetching
         self._start = (-1, 0)  # a seq, and the offset of the first message there
         self._aged = 0  # everything below this seq has expired
-        self._aged_ms = -LOOK_MS
+        self._log = log
 
     async def start(self, wanted: int = 0) -> int:
         """Return the log start offset after trims of the log and the channel's own retention.
@@ -47,10 +47,10 @@ class OffsetLocator:
         if channel is None or offsets is None:
             raise Refused(gone(self._vcid))
         if channel.retention_age_s is not None and not self.ignores_age:
-            await self._look_at_age()
+            self._aged = await self._log.kept_from(channel)
         elif self._aged:
             # What the age has hidden is shown again, so the cached start is too late.
-            self._start, self._aged, self._aged_ms = (-1, 0), 0, -LOOK_MS
+            self._start, self._aged = (-1, 0), 0
         seq = max(self._leader.earliest, channel.trim_before, self._aged)
         if seq <= channel.seq >= fold.counted_from:
             return offsets.start
@@ -89,14 +89,6 @@ class OffsetLocator:
             return self._start
         # From there on batches carry their own offsets, so the 0 is never used.
         return max(floor, fold.counted_from), 0
-
-    async def _look_at_age(self) -> None:
-        now_ms = self._leader.runtime.monotonic_ms()
-        if now_ms >= self._aged_ms + LOOK_MS:
-            self._aged_ms = now_ms
-            self._aged = await kept_from(
-                self._leader, self._leader.sequencer.fold.vchannels[self._vcid]
-            )
 
 
 def _not_counted(wanted: int, first: int) -> int:

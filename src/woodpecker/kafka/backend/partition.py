@@ -10,6 +10,7 @@ from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
+from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.offset_locator import OffsetLocator
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import View
@@ -45,16 +46,22 @@ class LedPartition:
     """
 
     def __init__(
-        self, leader: PchannelLeader, vcid: int, appender: BatchAppender, epoch_base: int
+        self,
+        leader: PchannelLeader,
+        vcid: int,
+        appender: BatchAppender,
+        log: LogState,
+        epoch_base: int,
     ) -> None:
         self.vcid = vcid
+        self.log = log
         self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
         self._leader = leader
         self._view = View(leader, vcid)
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
-        self._locator = OffsetLocator(leader, vcid, self._fetcher)
+        self._locator = OffsetLocator(leader, vcid, self._fetcher, log)
         self._configured = -1
 
     @property
@@ -92,7 +99,7 @@ class LedPartition:
         return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_more`` when there is more to fetch or the leader's term has ended."""
+        """Call ``on_more`` when the partition has changed or the leader's term has ended."""
         return self._view.watch(on_more)
 
     def close(self) -> None:

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 
-from woodpecker.streaming.core.batch_meta import Delete
+from woodpecker.streaming.core.batch_meta import Cut, Delete, Keep, Trim
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.tail_buffer import Slot
@@ -46,9 +46,9 @@ class View:
         meta = slot.meta
         if meta is None or meta.column.vcid != self.vcid:
             return
-        if isinstance(meta.column.body, Delete):
-            self.tell()
         if meta.column.offset < 0:
+            if isinstance(meta.column.body, Delete | Cut | Trim | Keep):
+                self.tell()
             return
         offset = meta.column.offset
         self.end = offset + delivered(meta.column.body, meta.count)
@@ -66,7 +66,7 @@ class View:
             watcher()
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_more`` whenever there is more to fetch. Return a function that stops this."""
+        """Call ``on_more`` whenever the partition changes. Return a function that stops this."""
         self._made += 1
         number = self._made
         self._watchers[number] = on_more

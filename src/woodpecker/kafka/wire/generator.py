@@ -18,6 +18,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from woodpecker.kafka.wire.encoded import Encoded, Rows
+
 ELEMENTS_MAX = 500_000  # in all arrays of a frame together
 
 
@@ -42,10 +44,15 @@ class Sized:
 
 @dataclass(frozen=True, slots=True)
 class Array:
-    """Elements that follow their count."""
+    """Elements that follow their count.
+
+    With ``stays_encoded``, the writer also accepts ``Encoded``, and the reader returns ``Rows`` if
+    the elements are messages of numbers only.
+    """
 
     element: Layout
     is_nullable: bool = False
+    stays_encoded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +68,13 @@ Layout = Number | Sized | Array | Message
 
 def _length_code(layout: Sized | Array) -> str:
     return "h" if isinstance(layout, Sized) and layout.form == "text" else "i"
+
+
+def _row_bytes(layout: Layout) -> int:
+    """Return the size of a message that has only numbers, and 0 for any other layout."""
+    fields = layout.fields.values() if isinstance(layout, Message) else ()
+    codes = [one.code for one in fields if isinstance(one, Number)]
+    return struct.calcsize(">" + "".join(codes)) if len(codes) == len(fields) else 0
 
 
 class _Source:
@@ -169,11 +183,24 @@ class _Reader:
         source.add(f"elements += {size}")
         with source.block(f"if elements > {ELEMENTS_MAX}:"):
             source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
+        if layout.stays_encoded and _row_bytes(layout.element):
+            self._rows(layout.element, name, size)
+            return
         source.add(f"{name} = []")
         with source.block(f"for _ in range({size}):"):
             element = self._value(layout.element, "element")
             self._unpack()
             source.add(f"{name}.append({element})")
+
+    def _rows(self, element: Layout, name: str, size: str) -> None:
+        assert isinstance(element, Message)
+        source, row_bytes, title = self.source, _row_bytes(element), element.cls.__name__
+        read = _Reader(element).source.compiled(f"read {title} of {row_bytes} bytes")
+        source.add(f"begin, at = at, at + {size} * {row_bytes}")
+        with source.block("if at > end:"):
+            source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
+        rows, read_row = source.constant("Rows", Rows), source.constant(f"read_{title}", read)
+        source.add(f"{name} = {rows}(data[begin:at], {row_bytes}, {read_row})")
 
 
 class _Writer:
@@ -207,7 +234,12 @@ class _Writer:
         source.add(f"{name} = {value}")
         size = f"sum(map(len, {name}))" if form == "parts" else f"len({name})"
         self._write_length(layout, f"-1 if {name} is None else {size}")
-        with source.block(f"if {name}:"):
+        keyword = "if"
+        if isinstance(layout, Array) and layout.stays_encoded:
+            with source.block(f"if type({name}) is {source.constant('Encoded', Encoded)}:"):
+                source.add(f"out += {name}.parts")
+            keyword = "elif"
+        with source.block(f"{keyword} {name}:"):
             if isinstance(layout, Sized):
                 source.add(f"out += {name}" if form == "parts" else f"add({name})")
                 return

@@ -6,8 +6,10 @@ These are Produce, Fetch, ListOffsets, OffsetForLeaderEpoch, InitProducerId and 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated
 
 from woodpecker.kafka.wire.tables import (
+    STAYS_ENCODED,
     Blob,
     Int8,
     Int16,
@@ -81,7 +83,7 @@ class FetchPartition:
 @message
 class FetchTopic:
     topic: Text
-    partitions: Sequence[FetchPartition]
+    partitions: Annotated[Sequence[FetchPartition], STAYS_ENCODED]
 
 
 @message
@@ -125,7 +127,7 @@ class FetchPartitionResponse:
 @message
 class FetchTopicResponse:
     topic: Text
-    partitions: Sequence[FetchPartitionResponse]
+    partitions: Annotated[Sequence[FetchPartitionResponse], STAYS_ENCODED]
 
 
 @message

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import MISSING, dataclass, field, fields, replace
 from typing import Annotated, Any, TypeVar, Union, dataclass_transform
 
+from woodpecker.kafka.wire.encoded import Part as Part  # noqa: PLC0414  offered here
 from woodpecker.kafka.wire.generator import (
     Array,
     Layout,
@@ -38,8 +39,8 @@ Bool = Annotated[bool, Number("?")]
 Text = Annotated[str, Sized("text")]
 Blob = Annotated[bytes, Sized("blob")]
 
-Part = bytes | bytearray | memoryview
 Parts = Annotated[Sequence[Part], Sized("parts")]  # bytes that are not joined before they are sent
+STAYS_ENCODED = "stays encoded"  # marks an array: see ``Array.stays_encoded``
 
 _readers: dict[tuple[type, int], Callable[[memoryview, int], Any]] = {}
 _writers: dict[tuple[type, int], Callable[[list[Part], Any], None]] = {}
@@ -107,6 +108,8 @@ def _layout(hint: Any, version: int) -> Layout:  # noqa: ANN401  any type annota
         inner = _layout(next(one for one in arguments if one is not type(None)), version)
         assert isinstance(inner, Sized | Array), f"{hint} has no encoding for None"
         return replace(inner, is_nullable=True)
+    if origin is Annotated and arguments[1] == STAYS_ENCODED:
+        return Array(_layout(typing.get_args(arguments[0])[0], version), stays_encoded=True)
     if origin is Annotated:
         declared: Layout = arguments[1]
         return declared

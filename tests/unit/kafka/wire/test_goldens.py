@@ -17,6 +17,7 @@ from kio.static.constants import EntityType
 from tests.unit.kafka.wire.examples import example
 
 from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.encoded import Rows
 from woodpecker.kafka.wire.tables import decode, encode, layout_of, members
 
 CASES = [
@@ -60,7 +61,9 @@ def _ours(value, version):
         }
     if isinstance(value, list) and value and isinstance(value[0], bytes):
         return b"".join(value)
-    return [_ours(item, version) for item in value] if isinstance(value, list) else _plain(value)
+    if isinstance(value, list | Rows):
+        return [_ours(item, version) for item in value]
+    return _plain(value)
 
 
 @pytest.mark.parametrize(

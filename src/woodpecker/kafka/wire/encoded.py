@@ -1,0 +1,55 @@
+"""Arrays that stay encoded, for requests that repeat hundreds of unchanged elements."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any, TypeVar
+
+from msgspec import Struct
+
+T = TypeVar("T")
+
+Part = bytes | bytearray | memoryview
+
+
+class Rows(Sequence[T]):
+    """A received array of messages of one fixed size, which are decoded only when they are used.
+
+    Attributes:
+        encoded: The bytes of each element. They can serve as its key in a cache.
+    """
+
+    __slots__ = ("_read", "encoded")
+
+    def __init__(self, data: Part, row_bytes: int, read: Callable[[bytes, int], T]) -> None:
+        rows = struct.iter_unpack(f"{row_bytes}s", data)
+        self.encoded: list[bytes] = list(chain.from_iterable(rows))
+        self._read = read
+
+    def __len__(self) -> int:
+        return len(self.encoded)
+
+    def __getitem__(self, index: Any) -> Any:  # noqa: ANN401  an index or a slice, as for a list
+        if isinstance(index, slice):
+            return list(self)[index]
+        return self._read(self.encoded[index], 0)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and list(self) == list(other)
+
+    __hash__ = None  # type: ignore[assignment]  # equal to a list, which has no hash
+
+    def __repr__(self) -> str:
+        return repr(list(self))
+
+
+class Encoded(Struct, frozen=True):
+    """Stands in for an array that is to be sent, whose ``count`` elements are already encoded."""
+
+    count: int
+    parts: Sequence[Part]
+
+    def __len__(self) -> int:
+        return self.count
