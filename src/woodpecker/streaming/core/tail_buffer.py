@@ -9,17 +9,19 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import deque
+from array import array
+from bisect import bisect_left, bisect_right
+from collections import defaultdict, deque
 from typing import Generic, TypeVar
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import BatchMeta
+from woodpecker.streaming.core.batch_meta import BatchMeta, Grant
 
 Content = TypeVar("Content")
 
 SWEEP = 1024  # the fewest evicted slots that are removed from the list at a time
+_EVERYBODY = -1  # stands for a channel, for the slots that every reader must see
 
 
 class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
@@ -55,6 +57,7 @@ class TailBuffer(Generic[Content]):
         self._head = 0  # slots before it in the list were evicted
         self._lost = 0  # batches were evicted below this number
         self._ephemerals: deque[int] = deque()  # the slot numbers of the ephemerals still held
+        self._numbers: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))  # by vcid
 
     def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> Slot[Content]:
         """Add the next acknowledged batch and return its slot."""
@@ -106,6 +109,19 @@ class TailBuffer(Generic[Content]):
                 return slot
         return None
 
+    def skip(self, number: int, vcid: int) -> int:
+        """Return the number at which a channel's reader can continue instead of at ``number``.
+
+        Only batches of other channels are skipped, and no Grants. The last of them is not skipped,
+        because it tells the reader which seq and tick it has reached.
+        """
+        wanted = self._base + len(self._slots)
+        for key in (vcid, _EVERYBODY):
+            numbers = self._numbers.get(key)
+            if numbers and numbers[-1] >= number:
+                wanted = min(wanted, numbers[bisect_left(numbers, number)])
+        return max(number, wanted - 1)
+
     def evict(self, *, visible: int, excess_bytes: int) -> int:
         """Evict the oldest slots until ``excess_bytes`` are free, and return the bytes freed.
 
@@ -128,9 +144,16 @@ class TailBuffer(Generic[Content]):
                 self.ephemeral_bytes -= slot.size_bytes
         self.size_bytes -= freed
         if self._head >= max(SWEEP, len(self._slots) // 2):
-            del self._slots[: self._head]
-            self._base, self._head = self._base + self._head, 0
+            self._sweep()
         return freed
+
+    def _sweep(self) -> None:
+        del self._slots[: self._head]
+        self._base, self._head = self._base + self._head, 0
+        for key, numbers in list(self._numbers.items()):
+            del numbers[: bisect_left(numbers, self._base)]
+            if not numbers:
+                del self._numbers[key]
 
     def _add(
         self, content: Content, size_bytes: int, meta: BatchMeta | None, vcid: int, tick: int
@@ -146,6 +169,9 @@ class TailBuffer(Generic[Content]):
         )
         self.size_bytes += size_bytes
         self._slots.append(slot)
+        # Ephemerals count as common, so that ``skip`` always stops at a batch.
+        is_common = meta is None or type(meta.column.body) is Grant
+        self._numbers[_EVERYBODY if is_common else vcid].append(slot.number)
         return slot
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import weakref
+from itertools import takewhile
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core.batch_meta import BatchMeta, Null
+from woodpecker.streaming.core.batch_meta import BatchMeta, Grant, Null
 from woodpecker.streaming.core.tail_buffer import SWEEP, TailBuffer
 
 
@@ -155,3 +157,18 @@ def test_what_is_evicted_is_let_go_at_once() -> None:
     slot = None
     assert buffer.evict(visible=10, excess_bytes=8) == 8
     assert [one() is None for one in watched] == [True] * 8 + [False] * 2
+
+
+@given(st.lists(st.sampled_from([1, 1, 2, 3, "grant", "ephemeral"]), max_size=30))
+def test_skipping_passes_only_batches_of_other_channels_and_stops_at_the_last(kinds) -> None:
+    buffer = TailBuffer[str](0)
+    for kind in kinds:
+        meta = batch(buffer.next)
+        if kind == "ephemeral":
+            buffer.append_ephemeral(1, 0, "e", 1, most_bytes=1)
+            continue
+        changes = {"body": Grant(producer="p")} if kind == "grant" else {"vcid": kind}
+        buffer.append(structs.replace(meta, column=structs.replace(meta.column, **changes)), "b", 1)
+    for number in range(len(kinds) + 1):
+        others = len(list(takewhile(lambda kind: kind in (1, 3), kinds[number:])))
+        assert buffer.skip(number, 2) == number + max(0, others - 1)

@@ -79,10 +79,10 @@ class ChannelReader:
         (``slot`` is then None), or after one turn.
         """
         assert self.slot is not None
-        read, assembly, vcid = self._serving.tail.read, self.assembly, self._vcid
+        tail, assembly, vcid = self._serving.tail, self.assembly, self._vcid
         for _ in range(SLOTS_A_TURN):
             try:
-                slot = read(self.slot)
+                slot = tail.read(self.slot)
             except KeyError:
                 self.slot = None
                 return
@@ -92,10 +92,12 @@ class ChannelReader:
             meta = slot.meta
             if slot.vcid == vcid or (meta is not None and isinstance(meta.column.body, Grant)):
                 yield slot
+                self.slot = slot.number + 1
+            else:
+                self.slot = tail.skip(slot.number + 1, vcid)
             if meta is not None:
                 assembly.pass_over(slot.end)
                 self._newest = meta
-            self.slot = slot.number + 1
 
     async def from_log(self) -> Iterator[LogBatch]:
         """Read the next run of the log. The reader moves past it when the iterator is exhausted.

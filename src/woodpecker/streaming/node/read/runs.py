@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
 from woodpecker import Log
 from woodpecker.client.reader import BatchReader
@@ -24,6 +25,9 @@ CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may
 PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
 OPEN_READERS = 8
 FETCHES = 8  # the most fetches that run at once
+# An open reader at most this many runs before a wanted seq reads on to it. It has already read
+# ahead, and a new reader would fetch the same bytes again.
+NEAR_RUNS = 4
 ANY_SPAN = 1 << 62
 
 
@@ -39,6 +43,11 @@ class Run:
     # Both are filled by the first call of ``of``.
     by_vcid: dict[int, list[LogBatch]] = field(default_factory=dict)
     grants: list[LogBatch] = field(default_factory=list)
+
+    @property
+    def is_shareable(self) -> bool:
+        """Whether it begins with a whole batch. Otherwise it is of no use to other consumers."""
+        return bool(self.pieces) and self.pieces[0].meta.seq == self.first
 
     def of(self, vcid: int, seq: int) -> Sequence[LogBatch]:
         """Return the batches of one channel that begin at ``seq`` or above."""
@@ -114,11 +123,7 @@ class Runs:
         kept = self._find(seq)
         if kept is not None:
             return kept
-        task = self._fetching.get(seq)
-        if task is None:
-            task = self._runtime.spawn(self._fetch(seq, visible), f"fetch {self._log.name} {seq}")
-            self._fetching[seq] = task
-            task.add_done_callback(lambda done: self._fetched(seq, done))
+        task = self._fetching.get(seq) or self._start(seq, self._fetch(seq, visible))
         try:
             return await result_of(task)
         except Stopped:
@@ -164,14 +169,17 @@ class Runs:
             self._kept.move_to_end(run.first)
         return run
 
+    def _start(self, seq: int, work: Coroutine[Any, Any, Run]) -> asyncio.Task[Run]:
+        task = self._fetching[seq] = self._runtime.spawn(work, f"fetch {self._log.name} {seq}")
+        task.add_done_callback(lambda done: self._fetched(seq, done))
+        return task
+
     def _fetched(self, seq: int, task: asyncio.Task[Run]) -> None:
         del self._fetching[seq]
         if task.cancelled() or task.exception() is not None or self._is_closed:
             return
         run = task.result()
-        if not run.pieces or run.pieces[0].meta.seq != run.first or run.first in self._kept:
-            # A run that begins inside a batch is of no use to others, and a duplicate is not
-            # needed.
+        if not run.is_shareable or run.first in self._kept:
             return
         self._kept[run.first] = run
         self.size_bytes += run.size_bytes
@@ -180,26 +188,45 @@ class Runs:
             self.evict(self.size_bytes - CACHE_BYTES)
 
     async def _fetch(self, seq: int, visible: int) -> Run:
-        """Read the run at ``seq``, after waiting for any fetch that probably covers it.
+        """Read the run at ``seq``, unless reading on from a little before it covers it.
 
-        After a take-over all consumers read the end of the log, each from a slightly different seq.
-        Without the wait, each would read and cache the same entries.
+        Consumers of different channels want slightly different seqs, and the offset index lets a
+        consumer skip a little. Without this, each would read and cache the same entries.
         """
-        while self._find(seq) is None and (before := self._just_before(seq)) is not None:
-            # An error is reported to the consumer that started that fetch.
+        for _ in range(2 * NEAR_RUNS):
+            if self._find(seq) is not None or seq in self._readers:
+                break
+            before = self._fetch_before(seq) or self._read_on(seq, visible)
+            if before is None:
+                break
+            # An error at an earlier seq, such as a trim, need not concern this one.
             with suppress(Exception):
-                await asyncio.shield(before)
+                run = await asyncio.shield(before)
+                if run.is_shareable and run.first <= seq < run.end:
+                    return run
         async with self._turns:
             return self._find(seq) or await self._read(seq, visible)
 
-    def _just_before(self, seq: int) -> asyncio.Task[Run] | None:
-        """Return a fetch in progress that probably covers ``seq``."""
+    def _is_near(self, first: int, seq: int) -> bool:
+        return seq - NEAR_RUNS * self._span < first < seq
+
+    def _fetch_before(self, seq: int) -> asyncio.Task[Run] | None:
+        """Return a fetch in progress that will probably cover ``seq`` or come close to it."""
         near = [
             first
             for first, task in self._fetching.items()
-            if seq - self._span < first < seq and not task.done()
+            if self._is_near(first, seq) and not task.done()
         ]
-        return self._fetching[min(near)] if near else None
+        return self._fetching[max(near)] if near else None
+
+    def _read_on(self, seq: int, visible: int) -> asyncio.Task[Run] | None:
+        """Start to read the next run of the open reader that stands closest before ``seq``."""
+        near = [at for at in self._readers if self._is_near(at, seq) and at not in self._fetching]
+        return self._start(max(near), self._read_in_turn(max(near), visible)) if near else None
+
+    async def _read_in_turn(self, seq: int, visible: int) -> Run:
+        async with self._turns:
+            return await self._read(seq, visible)
 
     async def _read(self, seq: int, visible: int) -> Run:
         reader = self._readers.pop(seq, None) or self._log.read_batches(seq, follow=True)

@@ -146,6 +146,10 @@ class Tail:
         """
         return self._buffer.read(number)
 
+    def skip(self, number: int, vcid: int) -> int:
+        """Return the number from which to read on, past the batches of other channels."""
+        return self._buffer.skip(number, vcid)
+
     def evict(self, excess_bytes: int) -> int:
         """Drop the oldest slots and return the number of bytes freed."""
         freed = self._buffer.evict(visible=self._visible(), excess_bytes=excess_bytes)
