@@ -51,6 +51,7 @@ class ConsumeLane:
         self._consumers: dict[int, Consumer] = {}
         self._numbers = count(1)
         self._dirty: dict[int, None] = {}  # consumers that may have a frame to send
+        self._paused: dict[int, float] = {}  # when refused consumers may subscribe again
         self._gone: dict[int, None] = {}  # consumers to unsubscribe
         self._asks_progress = False
         self._wakeup = Wakeup()
@@ -87,6 +88,7 @@ class ConsumeLane:
         if self._consumers.pop(consumer.number, None) is None:
             return
         self._dirty.pop(consumer.number, None)
+        self._paused.pop(consumer.number, None)
         if consumer.is_on:
             self._gone[consumer.number] = None
             self._wakeup.wake()
@@ -144,8 +146,6 @@ class ConsumeLane:
             frame, pause_ms = self._next_frame()
             if frame is None:
                 await self._wakeup.wait(pause_ms)
-                if pause_ms is not None:
-                    self._dirty.update(dict.fromkeys(self._consumers))
                 continue
             try:
                 await stream.send(frame)
@@ -159,6 +159,9 @@ class ConsumeLane:
             del self._gone[number]
             return Unsubscribe(consumer=number), None
         now_ms = self._env.runtime.monotonic_ms()
+        for number in [number for number, at_ms in self._paused.items() if at_ms <= now_ms]:
+            del self._paused[number]
+            self._dirty[number] = None
         while self._dirty:
             number = next(iter(self._dirty))
             del self._dirty[number]
@@ -169,13 +172,12 @@ class ConsumeLane:
                 size_bytes = consumer.due_credit()
                 if size_bytes:
                     return Credit(consumer=number, size_bytes=size_bytes), None
-            elif consumer.again_at_ms <= now_ms and consumer.has_room:
+            elif number not in self._paused and consumer.has_room:
                 return consumer.subscribe(), None
         if self._asks_progress:
             self._asks_progress = False
             return AskProgress(), None
-        pauses = [c.again_at_ms - now_ms for c in self._consumers.values() if not c.is_on]
-        return None, min((pause for pause in pauses if pause > 0), default=None)
+        return None, min(self._paused.values()) - now_ms if self._paused else None
 
     def _take(self, frame: ConsumeDown, entry: MapEntry) -> None:
         match frame:
@@ -227,7 +229,7 @@ class ConsumeLane:
         consumer.attempt += 1
         pause = pause_ms(consumer.attempt, self._env.runtime.random())
         now_ms = self._env.runtime.monotonic_ms()
-        consumer.again_at_ms = now_ms + max(pause, refusal.after_ms)
+        self._paused[consumer.number] = now_ms + max(pause, refusal.after_ms)
         if refusal.kind in ROUTING:
             self._env.routing.report(entry, refusal.kind)
         self.wake(consumer)

@@ -69,7 +69,6 @@ class Consumer:
         self.is_over = False
         self.error: WoodpeckerError | None = None
         self.attempt = 0  # refusals since it began last
-        self.again_at_ms = 0.0
         self.wakeup = Wakeup()  # of whoever iterates
         self.on_change: Callable[[], None] = self.wakeup.wake
         self._asked = asked
