@@ -28,6 +28,7 @@ PARTS = (
     "lone",
     "bulk",
     "channel",
+    "keyed",
     "distant_kafka",
 )
 RESULT = "result.json"
