@@ -1,11 +1,15 @@
-"""Kind ``object``: how a taker-over ends somebody else's segment.
+"""Kind ``object``: how a new writer ends the segment of an old one, which may still be writing.
 
-One listing gives the contiguous prefix of blocks (sizes tell marks from blocks). The walker creates
-an end mark at its end k. If the writer was faster, its block is included and the walk goes on. After two
-losses a mark is put ahead of the writer, so that its pipeline runs into it and the walk is bounded.
+A listing gives the contiguous prefix of blocks (sizes tell marks from blocks). The walker creates an end
+mark where the prefix ends. If the old writer was faster, its block is included and the walk continues.
+
+After two losses the walker lists again, which shows how fast the writer is, and puts a mark far enough
+ahead that the writer runs into it. From then on it lists after each loss, so it skips all the blocks
+that were written meanwhile. The number of requests therefore does not grow with the writer's window.
 
 [L10] The first mark met, whoever put it, ends the walk: E is the block below. Blocks behind it were never
-acknowledged. (Taking a rival's mark for a block would leave a hole in the log.)
+acknowledged. (Taking a rival's mark for a block would leave a hole in the log.) A listing only lets the
+walk skip blocks that follow its position without a gap, so one that is late or incomplete does no harm.
 
 ``step(walk, event) -> (walk, effect)``: exactly one effect is under way at any time.
 """
@@ -14,10 +18,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
-AHEAD = 16  # first distance of a mark put ahead; more than any pipeline is deep, then doubling
+AHEAD = 16  # the least distance between the newest listed block and a mark that is put ahead
 LOSSES_BEFORE_AHEAD = 2
 
 
@@ -61,38 +65,67 @@ class Look(Struct, frozen=True, kw_only=True, gc=False):
     number: int
 
 
+class List(Struct, frozen=True, kw_only=True, gc=False):
+    """List the keys from ``number`` on; answer Listed."""
+
+    number: int
+
+
 class Ended(Struct, frozen=True, kw_only=True, gc=False):
     """The segment ends: ``count`` blocks, numbers [0, count); a mark stands at ``count``."""
 
     count: int
 
 
-Effect = Mark | Look | Ended
+Effect = Mark | Look | List | Ended
 
 
 class Walk(Struct, frozen=True, kw_only=True, gc=False):
-    """State: blocks [0, at) exist; ``ahead`` is the distance of the mark being put ahead, else 0."""
+    """The state of a walk, which begins with a listing from 0.
+
+    Attributes:
+        at: blocks [0, at) exist.
+        listed_until: the number after the newest block that a listing has shown.
+        ahead: the distance from ``at`` to the mark that is being put ahead, or 0.
+        least_ahead: is smaller than ``AHEAD`` only in models.
+    """
 
     at: int = 0
     losses: int = 0
+    listed_until: int = 0
     ahead: int = 0
     is_ahead_done: bool = False
+    least_ahead: int = field(default_factory=lambda: AHEAD)
 
 
 def step(walk: Walk, event: Event) -> tuple[Walk, Effect]:
     """Advance by one event."""
     match event:
-        case Listed(blocks=blocks, marks=marks):
-            at = 0
-            while at in blocks:
-                at += 1
-            # a listed mark may be stale or a trick of sizes: it is looked at before it counts
-            effect: Effect = Look(number=at) if at in marks else Mark(number=at)
-            return replace(walk, at=at), effect
+        case Listed():
+            return _listed(walk, event)
         case Created():
             return _mark_stands(walk)
         case Looked(seen=seen):
             return _looked(walk, seen)
+
+
+def _listed(walk: Walk, listed: Listed) -> tuple[Walk, Effect]:
+    at = walk.at
+    while at in listed.blocks:
+        at += 1
+    walk = replace(walk, at=at)
+    # A listed mark may be stale or a trick of sizes, so it is read before it counts.
+    if at in listed.marks:
+        return walk, Look(number=at)
+    if walk.is_ahead_done:
+        return walk, Mark(number=at)
+    until = max(at, max(listed.blocks, default=-1) + 1)
+    if walk.losses < LOSSES_BEFORE_AHEAD:
+        return replace(walk, listed_until=until), Mark(number=at)
+    # Putting a mark takes less time than has passed since the last listing, so the writer should
+    # advance less than it has since then.
+    ahead = until - at + max(walk.least_ahead, until - walk.listed_until)
+    return replace(walk, ahead=ahead), Mark(number=at + ahead)
 
 
 def _looked(walk: Walk, seen: Seen) -> tuple[Walk, Effect]:
@@ -105,7 +138,7 @@ def _looked(walk: Walk, seen: Seen) -> tuple[Walk, Effect]:
 
 def _mark_stands(walk: Walk) -> tuple[Walk, Effect]:
     if walk.ahead:
-        return replace(walk, ahead=0, is_ahead_done=True), Mark(number=walk.at)
+        return replace(walk, ahead=0, is_ahead_done=True), List(number=walk.at)
     return walk, Ended(count=walk.at)
 
 
@@ -113,7 +146,7 @@ def _lost(walk: Walk) -> tuple[Walk, Effect]:
     """A block is where we wanted the mark."""
     if walk.ahead:
         return replace(walk, ahead=walk.ahead * 2), Mark(number=walk.at + walk.ahead * 2)
-    walk = replace(walk, at=walk.at + 1, losses=walk.losses + 1)
-    if walk.losses >= LOSSES_BEFORE_AHEAD and not walk.is_ahead_done:
-        return replace(walk, ahead=AHEAD), Mark(number=walk.at + AHEAD)
-    return walk, Mark(number=walk.at)
+    walk = replace(walk, at=walk.at + 1, losses=min(walk.losses + 1, LOSSES_BEFORE_AHEAD))
+    if walk.losses < LOSSES_BEFORE_AHEAD:
+        return walk, Mark(number=walk.at)
+    return walk, List(number=walk.at)

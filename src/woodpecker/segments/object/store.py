@@ -219,21 +219,28 @@ class _Walker:
 
     async def run(self) -> int:
         """Number of blocks of the segment; a mark stands at that number."""
-        walk, effect = fence_walk.step(fence_walk.Walk(), await self._list())
+        walk, effect = fence_walk.step(fence_walk.Walk(), await self._list(0))
         while not isinstance(effect, fence_walk.Ended):
-            event = await (
-                self._put_mark(effect.number)
-                if isinstance(effect, fence_walk.Mark)
-                else self._look(effect.number)
-            )
-            walk, effect = fence_walk.step(walk, event)
+            walk, effect = fence_walk.step(walk, await self._carry_out(effect))
         return effect.count
 
-    async def _list(self) -> fence_walk.Listed:
+    async def _carry_out(
+        self, effect: fence_walk.Mark | fence_walk.Look | fence_walk.List
+    ) -> fence_walk.Event:
+        match effect:
+            case fence_walk.Mark(number=number):
+                return await self._put_mark(number)
+            case fence_walk.Look(number=number):
+                return await self._look(number)
+            case fence_walk.List(number=number):
+                return await self._list(number)
+
+    async def _list(self, first: int) -> fence_walk.Listed:
         blocks: set[int] = set()
         marks: set[int] = set()
         prefix = keys.segment_prefix(self._ref.log_id, self._ref.segment.id)
-        async for page in self._objects.list(prefix):
+        start_after = self._key(first - 1) if first else ""
+        async for page in self._objects.list(prefix, start_after=start_after):
             for info in page:
                 number = keys.parse_block(info.key)[2]
                 (marks if endmark.is_mark_size(info.size) else blocks).add(number)

@@ -98,7 +98,31 @@ def ends_at_the_mark_ahead(state: walk.Walk, event: walk.Event) -> Walked:
     return after, effect
 
 
+def skips_to_the_newest_block(state: walk.Walk, event: walk.Event) -> Walked:
+    """A later listing moves the walk behind its newest block, whatever lies below that."""
+    if isinstance(event, walk.Listed) and state.is_ahead_done and event.blocks:
+        state = structs.replace(state, at=max(event.blocks))
+    return walk.step(state, event)
+
+
+def trusts_the_later_listing(state: walk.Walk, event: walk.Event) -> Walked:
+    """Once the mark ahead stands, the end of the next listing is taken as the end."""
+    return marks_nothing(state, event) if state.is_ahead_done else walk.step(state, event)
+
+
+def follows_the_mark_ahead(state: walk.Walk, event: walk.Event) -> Walked:
+    """A block where the mark ahead should be is taken as proof of all blocks below it."""
+    if isinstance(event, walk.Looked) and event.seen is walk.Seen.BLOCK and state.ahead:
+        state = structs.replace(state, at=state.at + state.ahead, ahead=0)
+    return walk.step(state, event)
+
+
+FAST = Setup(blocks=5, takers=1, outruns=True)
+
 WORLDS = (
+    _world(FAST),
+    _world(Setup(blocks=2, takers=1, hedges=True)),
+    _world(Setup(blocks=3, takers=2, outruns=True), is_large=True),
     _world(Setup(blocks=2, takers=1, reads=True, trims=True)),
     _world(Setup(blocks=1, takers=2, reads=True, trims=True)),
     _world(Setup(blocks=2, takers=2)),
@@ -120,9 +144,12 @@ MUTANTS = (
     _mutant("no mark at the end", ONE, walk_step=marks_nothing),
     _mutant(
         "a mark ahead is enough",
-        Setup(blocks=4, takers=1),
+        FAST,
         walk_step=ends_at_the_mark_ahead,
     ),
+    _mutant("a later listing skips a gap", FAST, walk_step=skips_to_the_newest_block),
+    _mutant("a later listing needs no mark", FAST, walk_step=trusts_the_later_listing),
+    _mutant("a block ahead proves those below it", FAST, walk_step=follows_the_mark_ahead),
     _mutant("end marks are collected", TWO, collected=BLOCK + OWN_MARK + MARK),
     _mutant("a listed mark is taken for a block", RACE, "6", listed_as_blocks=BLOCK + MARK),
     _mutant(

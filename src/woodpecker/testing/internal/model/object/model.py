@@ -47,7 +47,8 @@ class ObjectModel(Model[World]):
     # --- as the checker sees it ---
 
     def starts(self) -> Iterable[World]:
-        yield World(takers=(Taker(),) * self._setup.takers)
+        taker = Taker(state=walk.Walk(least_ahead=1)) if self._setup.outruns else Taker()
+        yield World(takers=(taker,) * self._setup.takers)
 
     def moves(self, state: World) -> Iterator[Step]:
         yield from self._writer(state)
@@ -146,6 +147,14 @@ class ObjectModel(Model[World]):
         if state == "late":
             yield f"the late create {number} lands", rest._replace(store=landed)
             return
+        if self._setup.outruns:
+            event = write.Stored(number=number) if is_free else write.Unclear(number=number)
+            yield f"create {number} is answered", self._written(rest._replace(store=landed), event)
+            return
+        if self._setup.hedges and not rest.pipeline.failed:
+            # The writer acts on one of the two requests. The other may land at any time.
+            both = rest.creates | {Create(number, "sent"), Create(number, "late")}
+            yield f"create {number} is sent a second time", rest._replace(creates=both)
         answer = Create(number, "ok" if is_free else "exists")
         yield (
             f"create {number} lands",
@@ -181,13 +190,7 @@ class ObjectModel(Model[World]):
                 after = taker._replace(phase="list")
                 yield f"taker {name} raises the epoch", _with(world, index, after, owner=me)
             case "list":
-                blocks = _numbers(world.store, self._rules.listed_as_blocks)
-                marks = _numbers(world.store, OWN_MARK + MARK) - blocks
-                listed = walk.Listed(blocks=blocks, marks=marks)
-                yield (
-                    f"taker {name} lists {len(blocks)} blocks, {len(marks)} marks",
-                    self._walked(world, index, listed),
-                )
+                yield from self._listings(world, index, taker, name)
             case "walk":
                 yield from self._walks(world, index, taker, name)
             case "close":
@@ -201,6 +204,18 @@ class ObjectModel(Model[World]):
                         f"the CAS of taker {name} lands: {count} blocks",
                         _with(world, index, done, state=state, length=kept),
                     )
+
+    def _listings(self, world: World, index: int, taker: Taker, name: str) -> Iterator[Step]:
+        earlier = frozenset(range(taker.effect.number if isinstance(taker.effect, walk.List) else 0))
+        blocks = _numbers(world.store, self._rules.listed_as_blocks) - earlier
+        marks = _numbers(world.store, OWN_MARK + MARK) - blocks - earlier
+        yield (
+            f"taker {name} lists {len(blocks)} blocks, {len(marks)} marks",
+            self._walked(world, index, walk.Listed(blocks=blocks, marks=marks)),
+        )
+        if self._setup.outruns:
+            nothing = walk.Listed(blocks=frozenset(), marks=frozenset())
+            yield f"the listing of taker {name} is late", self._walked(world, index, nothing)
 
     def _walks(self, world: World, index: int, taker: Taker, name: str) -> Iterator[Step]:
         effect = taker.effect
@@ -226,7 +241,7 @@ class ObjectModel(Model[World]):
 
     def _walked(self, world: World, index: int, event: walk.Event) -> World:
         state, effect = self._walk(world.takers[index].state, event)
-        phase = "close" if isinstance(effect, walk.Ended) else "walk"
+        phase = {walk.Ended: "close", walk.List: "list"}.get(type(effect), "walk")
         return _with(world, index, Taker(phase, state, effect))
 
     # --- sealing, collection, reading ---

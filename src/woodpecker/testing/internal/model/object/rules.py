@@ -49,11 +49,17 @@ class Setup:
     takers: int = 2
     reads: bool = False  # a reader that holds an old view, in which the segment is OPEN
     trims: bool = False  # the sealed segment may be trimmed away
+    hedges: bool = False  # a slow create may be sent a second time
+    # The writer gets every answer at once, which leaves room for more blocks. Listings may be late,
+    # and marks are put so little ahead that the writer can overtake them.
+    outruns: bool = False
 
     def __str__(self) -> str:
         parts = [_count(self.blocks, "block"), _count(self.takers, "taker")]
         parts += ["a reader with an old view"] if self.reads else []
         parts += ["trimming"] if self.trims else []
+        parts += ["hedged creates"] if self.hedges else []
+        parts += ["a writer that outruns them"] if self.outruns else []
         return ", ".join(parts)
 
 
