@@ -8,6 +8,7 @@ from typing import ClassVar
 import pytest
 
 from woodpecker.app import client as app
+from woodpecker.app.store import adapters
 from woodpecker.errors import OutcomeUnknown
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import Standalone
@@ -48,7 +49,7 @@ class OneWriteASecond(MemoryObjectStore):
 
 @on_virtual_time
 async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(app, "CloudObjectStore", OneWriteASecond)
+    monkeypatch.setattr(adapters, "CloudObjectStore", OneWriteASecond)
     runtime = VirtualRuntime(1)
     async with (
         app.connect("gs://bucket/wal", runtime=runtime) as client,
@@ -66,7 +67,7 @@ async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -
 
 @on_virtual_time
 async def test_quick_commits_of_a_cursor_all_succeed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(app, "CloudObjectStore", OneWriteASecond)
+    monkeypatch.setattr(adapters, "CloudObjectStore", OneWriteASecond)
     async with app.connect("gs://bucket/logs", runtime=VirtualRuntime(2)) as client:
         log = await client.create_log("orders")
         async with await log.open_writer() as writer:

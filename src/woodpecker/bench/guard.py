@@ -7,11 +7,14 @@ and the best counts.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
+from woodpecker.bench.distant.flood import share_of_bare_puts
+from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.figures import Slice, pair_ratio
 from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.payloads import Payloads
@@ -112,7 +115,18 @@ async def _quorum(base: str, plan: Plan, say: Say) -> Scores:
         return _named("quorum", await _appended(target, plan, say))
 
 
-PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (_file, _object, _quorum)
+async def _distant(_base: str, _plan: Plan, say: Say) -> Scores:
+    say("the model of a distant bucket")
+    share = await asyncio.to_thread(run_model, share_of_bare_puts)
+    return _named("distant bucket (model)", {"throughput": share})
+
+
+PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
+    _file,
+    _object,
+    _quorum,
+    _distant,
+)
 
 
 async def _appended(target: Target, plan: Plan, say: Say) -> Scores:

@@ -12,6 +12,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
 from woodpecker.client.queue import Pending, Queue, Result
+from woodpecker.client.queue_growth import QueueGrowth
 from woodpecker.client.room import RoomLine
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
@@ -57,6 +58,7 @@ class GroupCommitter:
             now_ms=env.runtime.monotonic_ms,
         )
         self.room = RoomLine(self.queue)
+        self.growth = QueueGrowth(self.queue, self.chain)
         self.pacer = Pacer(env.runtime, self.chain, self.kick)
         self.sessions = Sessions(taken.register, manifest.options.max_producers)
         self.visible = manifest.next_seq
@@ -162,6 +164,8 @@ class GroupCommitter:
         block = self._pack(draft)
         if block is None:
             return
+        if not self.chain.can_be_stranded:
+            draft.payloads.clear()  # They will never be packed again, so do not hold them twice.
         sent = self.track(draft, block, now_ms)
         try:
             future = self.submit(block, now_ms)
@@ -254,6 +258,8 @@ class GroupCommitter:
 
     def _acknowledge(self, sent: InFlight) -> None:
         self.queue.release(sent.draft)
+        if self.growth.is_on:
+            self.growth.acknowledged(sent.draft.queued_bytes)
         self.made_durable(sent.block.header, sent.draft.payload_bytes, sent.sent_ms)
         self.streak.acknowledged(
             is_alone=sent.block.header.count == 1 and not (self._in_flight or self.queue.drafts),
@@ -299,6 +305,7 @@ class GroupCommitter:
             return
         self.error = cause
         self._roller.end()
+        self.growth.stop()
         if isinstance(cause, Closed):
             self._dropped_count = self.queue.next_seq - self.visible
         else:
@@ -414,7 +421,7 @@ class GroupCommitter:
         options, queue = self.chain.options, self.queue
         queue.close_fast_path()
         queue.cut_bytes = self.chain.cut_bytes
-        queue.max_bytes = options.queue_max_bytes
+        self.growth.take_options()
         self.sessions.limit = options.max_producers
         if queue.policy != options.timestamps:
             queue.policy = options.timestamps

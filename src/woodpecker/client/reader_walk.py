@@ -32,6 +32,7 @@ from woodpecker.observability.base import SILENT
 from woodpecker.observability.names import Counter, Gauge
 from woodpecker.segments.base import BlockSource
 from woodpecker.segments.prefetch import closing
+from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 
 # How many times in a row the blocks named by an unchanged manifest may be missing.
 MAX_LOST = 5
@@ -70,6 +71,7 @@ class Walk:
         self._place = Place(seq=0)
         self._is_done = False
         self._opened: tuple[Segment, BlockSource] | None = None
+        self._ahead = ReadAhead(env.runtime)
         self._version: str | None = None
         self._lost = 0
 
@@ -244,6 +246,8 @@ class Walk:
         if self._lost and segment.state is State.CLOSED:
             shown = await written_ahead(self._env, manifest, segment) or segment
         source = self._env.source(manifest, shown)
+        if isinstance(source, ReadsAhead):
+            source.ahead = self._ahead
         self._opened = segment, source
         return source
 

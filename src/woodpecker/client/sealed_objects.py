@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.codec.block import Block, Buffer
@@ -22,16 +23,19 @@ from woodpecker.codec.sealed import (
 )
 from woodpecker.core.manifest import Sealed, Segment
 from woodpecker.core.register import Register
+from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.pace import Pace
+from woodpecker.segments.prefetch import Load, closing
+from woodpecker.segments.read_ahead import ReadAhead
 from woodpecker.storage.base import ObjectStore
 
 TAIL_GUESS_BYTES = 64 << 10
-RANGE_BYTES = 8 << 20
 # A read costs no money there, and appends wait while a range is checked.
 LOCAL_RANGE_BYTES = 1 << 20
 
 OnBlock = Callable[[Block], None]
+_Range = tuple[int, int, Buffer]  # the position of its first block, its offset and its bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,10 +91,12 @@ async def check_sealed(
     *,
     on_block: OnBlock | None = None,
     pace: Pace | None = None,
+    ahead: ReadAhead | None = None,
 ) -> SealedCheck:
     """Read the object at ``key`` completely; see that it is exactly the closed ``segment``.
 
     Blocks, chain, index, register, footer, padding. ``on_block`` sees each block, in order; ``pace``: of the work.
+    With ``ahead``, several ranges of a bucket's object are read at once.
     Raises:
         NotFound: no such object. Corrupt(where=object and byte). Unavailable, InvalidRequest.
     """
@@ -98,15 +104,18 @@ async def check_sealed(
     tail = await read_tail(objects, key)
     checksum = Checksum()
     scan = ChainScan(log_id, segment, f"segment {segment.id}")
-    async for first, offset, data in _ranges(objects, key, tail):
-        checksum.update(data)
-        blocks = _check_range(tail, first, offset, memoryview(data), where)
-        for block in blocks:
-            scan.add(block)
-            if on_block is not None:
-                on_block(block)
-            if pace is not None:
-                await pace.did(block.header.size_bytes)
+    is_local = objects.local_path(key) is not None
+    loads = _ranges(objects, key, tail, LOCAL_RANGE_BYTES if is_local else REQUEST_BYTES)
+    ranges = _one_by_one(loads) if ahead is None or is_local else ahead.in_order(loads)
+    async with closing(ranges):
+        async for first, offset, data in ranges:
+            checksum.update(data)
+            for block in _check_range(tail, first, offset, memoryview(data), where):
+                scan.add(block)
+                if on_block is not None:
+                    on_block(block)
+                if pace is not None:
+                    await pace.did(block.header.size_bytes)
     scan.finish()
     _check_footer(tail.footer, scan, where)
     checksum.update(tail.data)
@@ -116,21 +125,29 @@ async def check_sealed(
     return SealedCheck(sealed=sealed, register=tail.register, scan=scan)
 
 
-async def _ranges(
-    objects: ObjectStore, key: str, tail: SealedTail
-) -> AsyncIterator[tuple[int, int, Buffer]]:
-    """(first block, offset, bytes) of consecutive ranges from 0 to the index, cut between blocks."""
+def _ranges(
+    objects: ObjectStore, key: str, tail: SealedTail, range_bytes: int
+) -> Iterator[Load[_Range]]:
+    """Plan consecutive ranges from 0 to the index, cut between blocks."""
+
+    async def read(first: int, offset: int, length: int) -> _Range:
+        data, info = await objects.get(key, start=offset, length=length)
+        if info.size != tail.size or len(data) != length:
+            where = f"{objects.url}/{key}"
+            raise Corrupt(f"{where}: its size changed while it was read", where=where)
+        return first, offset, data
+
     index, first, offset = tail.index, 0, 0
-    range_bytes = RANGE_BYTES if objects.local_path(key) is None else LOCAL_RANGE_BYTES
     while offset < tail.footer.index_offset:
         end = index.run(first, range_bytes) if first < len(index) else first
         until = index.offsets[end] if end < len(index) else tail.footer.index_offset
-        data, info = await objects.get(key, start=offset, length=until - offset)
-        if info.size != tail.size or len(data) != until - offset:
-            where = f"{objects.url}/{key}"
-            raise Corrupt(f"{where}: its size changed while it was read", where=where)
-        yield first, offset, data
+        yield Load(size_bytes=until - offset, start=partial(read, first, offset, until - offset))
         first, offset = end, until
+
+
+async def _one_by_one(loads: Iterator[Load[_Range]]) -> AsyncIterator[_Range]:
+    for load in loads:
+        yield await load.start()
 
 
 def _check_range(

@@ -27,15 +27,19 @@ from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Sealed, Segment
 from woodpecker.core.register import Register
+from woodpecker.core.rolling import has_grown
 from woodpecker.core.transitions import apply
+from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS, upload_bytes
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown
+from woodpecker.host.memory import Loan
 from woodpecker.observability.names import Counter, Event, Histogram, Span
 from woodpecker.runtime.pace import Pace
 from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.prefetch import closing
+from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 from woodpecker.segments.sealed import is_padded
-from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.base import ObjectStore, WideStream
 
 PART_BYTES = 4 << 20
 WRITE_TRIES = 5
@@ -139,7 +143,8 @@ async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence
     commands: list[SealSegment] = []
     planned = manifest
     for segment in segments:
-        check = await write_sealed(env, planned, segment, is_hurried=others > 0)
+        is_hurried = others > 0 or has_grown(manifest.options, segment)
+        check = await write_sealed(env, planned, segment, is_hurried=is_hurried)
         assert segment.end is not None
         command = SealSegment(
             log_id=manifest.log_id, segment_id=segment.id, end=segment.end, sealed=check.sealed
@@ -183,13 +188,13 @@ async def write_sealed(
     Args:
         is_hurried: somebody waits for it; else it rests in between.
     """
-    pace = Pace(env.runtime, is_hurried=is_hurried)
+    pace, ahead = Pace(env.runtime, is_hurried=is_hurried), ReadAhead(env.runtime)
     key = sealed_key(manifest, segment)
     objects = env.objects_of(manifest, segment)
     before = await register_before(env, manifest, segment)
 
     async def check() -> SealedCheck:
-        return await check_sealed(objects, key, manifest.log_id, segment, pace=pace)
+        return await check_sealed(objects, key, manifest.log_id, segment, pace=pace, ahead=ahead)
 
     if await objects.head(key) is not None:
         try:
@@ -197,7 +202,7 @@ async def write_sealed(
         except Corrupt:
             pass  # incomplete or damaged, and the blocks are still there: written anew below
     if not await _seal_in_place(env, manifest, segment, objects, before, pace):
-        await _write(env, manifest, segment, objects, before)
+        await _write(env, manifest, segment, before, ahead)
     return _trusted(manifest, await check(), before)
 
 
@@ -254,18 +259,28 @@ async def _seal_in_place(
 
 
 async def _write(
-    env: Environment, manifest: Manifest, segment: Segment, objects: ObjectStore, before: Register
+    env: Environment, manifest: Manifest, segment: Segment, before: Register, ahead: ReadAhead
 ) -> None:
-    key = sealed_key(manifest, segment)
+    key, objects = sealed_key(manifest, segment), env.objects_of(manifest, segment)
+    usual_bytes, loan = USUAL_SLOTS * REQUEST_BYTES, Loan()
+    extra_bytes = loan.resize(max(0, upload_bytes(segment) - usual_bytes))
 
     async def write() -> None:
+        nonlocal extra_bytes
         source = env.source(manifest, segment)
+        if isinstance(source, ReadsAhead):
+            source.ahead = ahead
         parts = Parts(source, manifest, segment, padding=is_padded(segment, objects, key))
+        # Only the first try is wide, because this link may be slower than the writer's.
+        at_once_bytes, extra_bytes = usual_bytes + extra_bytes, 0
         async with closing(parts.joined(before)) as stream:
-            await objects.write_stream(key, stream)
+            await objects.write_stream(key, WideStream(stream, at_once_bytes))
 
-    # The key determines the content, so writing it again is harmless.
-    await with_retries(env.runtime, write, OutcomeUnknown, tries=WRITE_TRIES)
+    try:
+        # The key determines the content, so writing it again is harmless.
+        await with_retries(env.runtime, write, OutcomeUnknown, tries=WRITE_TRIES)
+    finally:
+        loan.resize(0)
 
 
 class Blocks(Protocol):

@@ -20,7 +20,7 @@ from woodpecker.core.costs import budget
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
-from woodpecker.core.rolling import is_due, is_overgrown, is_young, should_prepare
+from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
 from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
@@ -45,6 +45,12 @@ class _Open:
     last_timestamp_us: int = 0
     has_facts: bool = False
     is_left: bool = False  # a roll was requested
+    scale: int = 1  # it may hold this many times ``segment_max_bytes``
+
+    @property
+    def scaled_bytes(self) -> int:
+        """Its size, to compare with ``segment_max_bytes``."""
+        return self.bytes // self.scale
 
     def cut_to(self, found: Recovered) -> End | None:
         """Replace the size and timestamps with those that recovery found, and return the end."""
@@ -165,6 +171,11 @@ class SegmentChain:
         at.next_seq = header.end_seq
         at.last_timestamp_us = block.last_timestamp_us
         at.has_facts = at.has_facts or header.has_facts
+        if at.segment.kind is Kind.OBJECT:
+            age_ms = self._env.runtime.monotonic_ms() - at.opened_ms
+            at.scale = next_scale(
+                self.options, at.scale, size_bytes=at.bytes, age_ms=age_ms, has_facts=at.has_facts
+            )
         return at.writer.submit(block)
 
     # --- rolling ---
@@ -195,7 +206,7 @@ class SegmentChain:
         if at is None:
             return False
         age_ms = self._env.runtime.monotonic_ms() - at.opened_ms
-        is_full = is_due(self.options, size_bytes=at.bytes, blocks=at.blocks, age_ms=age_ms)
+        is_full = is_due(self.options, size_bytes=at.scaled_bytes, blocks=at.blocks, age_ms=age_ms)
         return (is_full and at.blocks > 0) or at.writer.wants_roll or at.is_left
 
     def leave(self) -> None:
@@ -206,7 +217,9 @@ class SegmentChain:
     def is_overgrown(self) -> bool:
         """Whether the open segment is too big to keep growing while it waits for a roll."""
         at = self._open
-        return at is not None and is_overgrown(self.options, size_bytes=at.bytes, blocks=at.blocks)
+        return at is not None and is_overgrown(
+            self.options, size_bytes=at.scaled_bytes, blocks=at.blocks
+        )
 
     def should_prepare(self) -> bool:
         """Whether it is time to make the next segment ready."""
@@ -214,7 +227,7 @@ class SegmentChain:
         return (
             at is not None
             and self._ahead is None
-            and should_prepare(self.options, size_bytes=at.bytes, blocks=at.blocks)
+            and should_prepare(self.options, size_bytes=at.scaled_bytes, blocks=at.blocks)
         )
 
     async def confirm(self) -> None:

@@ -192,6 +192,7 @@ class LogWriter:
         if not self._committer.room.is_open(cost):
             await self._wait_for_room(cost)
         future = self._submit_many(payloads, size, headers, stamps, expect_seq, mark)
+        del entries, payloads  # Once they are packed, only the block should hold the bytes.
         result = await future
         assert isinstance(result, range)
         return result

@@ -69,6 +69,8 @@ BOUNDS: dict[str, Bound] = {
     ),
 }
 
+_DEFAULTS = Options()
+
 
 def make_options(base: Options, changes: Mapping[str, object]) -> Options:
     """``base`` with ``changes`` by option name.
@@ -83,6 +85,11 @@ def make_options(base: Options, changes: Mapping[str, object]) -> Options:
     if fault is not None:
         raise InvalidRequest(fault)
     return options
+
+
+def is_chosen(options: Options, name: str) -> bool:
+    """Whether a user has set an option. A manifest only shows that its value is not the default."""
+    return bool(getattr(options, name) != getattr(_DEFAULTS, name))
 
 
 def _checked(name: str, value: object) -> object:

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 
 from woodpecker.core.costs import LONGEST_WAIT_MS, MONTH_S, RequestPrices, block_every_ms
 from woodpecker.core.manifest import Options
+from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 
 MIB, GIB = 1 << 20, 1 << 30
-CUT_BYTES, SLOTS = 4 * MIB, 8  # of a block object; PUTs under way
+CUT_BYTES = REQUEST_BYTES  # of a block object
 PART_BYTES = 8 * MIB  # of a sealed object on its way
 SEGMENT_PUTS = (
     3  # changes of the manifest in the life of a segment: opened and closed, sealed, dropped
@@ -137,7 +138,8 @@ def _object(mode: str, wait_ms: float, load: Load, prices: Prices, speeds: Speed
         put_ms = speeds.put_ms + gathered / speeds.put_mb_s / 1000
         block, held_ms = gathered, gather_ms
     blocks_s = load.bytes_s / block
-    most = SLOTS * CUT_BYTES / full_put_ms * 1000
+    # Blocks are acknowledged in order, so a full window turns over at the pace of its slowest PUT.
+    most = MOST_WRITING_SLOTS * CUT_BYTES / (full_put_ms + speeds.put_p99_ms - speeds.put_ms) * 1000
     requests = MONTH_S * blocks_s * prices.requests.puts / 1e6
     return Forecast(
         mode=mode,

@@ -4,12 +4,50 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from woodpecker.core.manifest import Options
+from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Options, Segment
+from woodpecker.core.options import is_chosen
 
 PREPARE_AT = 0.8  # part of the size at which the next segment is made ready
 MOVES_AT_ONCE = 3  # times a log may go on elsewhere one after the other,
 MOVE_EVERY_MS = 20_000.0  # and then once in so long, however often its nodes come and go
 GROWTH_LIMIT = 4  # while the metadata store is away a segment may grow to this many times its size
+
+# A roll in a bucket stops the writer for some round trips, so an ``object`` segment that fills up
+# faster than this may become larger.
+QUICK_MS = 5_000.0
+MOST_SCALE = 16
+# A takeover reads all blocks that change the register, so their segments stay smaller.
+MOST_SCALE_WITH_FACTS = 4
+# Retention frees whole segments, so at least this many must fit into ``retention_bytes``.
+RETAINED_SEGMENTS = 8
+
+
+def next_scale(
+    options: Options, scale: int, *, size_bytes: int, age_ms: float, has_facts: bool
+) -> int:
+    """Return how many times ``segment_max_bytes`` an ``object`` segment may hold, after one more block.
+
+    It starts at 1, and doubles whenever the segment is nearly full and still young. A size that the
+    user has chosen never grows.
+    """
+    limit_bytes = options.segment_max_bytes * scale
+    if size_bytes < limit_bytes * PREPARE_AT or age_ms >= QUICK_MS:
+        return scale
+    if is_chosen(options, "segment_max_bytes"):
+        return scale
+    if scale >= (MOST_SCALE_WITH_FACTS if has_facts else MOST_SCALE):
+        return scale
+    kept_bytes = options.retention_bytes
+    if kept_bytes is not None and 2 * limit_bytes * RETAINED_SEGMENTS > kept_bytes:
+        return scale
+    return 2 * scale
+
+
+def has_grown(options: Options, segment: Segment) -> bool:
+    """Whether a closed segment was written so fast that it outgrew ``segment_max_bytes``."""
+    may_grow = segment.kind is Kind.OBJECT and not is_chosen(options, "segment_max_bytes")
+    return may_grow and segment.bytes >= 2 * options.segment_max_bytes
 
 
 def is_due(options: Options, *, size_bytes: int, blocks: int, age_ms: float) -> bool:

@@ -25,31 +25,48 @@ class Load(Generic[T]):
     start: Callable[[], Coroutine[Any, Any, T]]
 
 
-async def in_order(
+@dataclass(slots=True, kw_only=True)
+class Width:
+    """At most ``loads`` run or wait to be taken, of at most ``bytes`` together. It may change at any time."""
+
+    loads: int
+    bytes: int
+    starts_gently: bool = True
+
+
+def in_order(
     runtime: Runtime, loads: Iterable[Load[T]], *, max_loads: int, max_bytes: int
 ) -> AsyncIterator[T]:
-    """Results of ``loads`` in their order, while the next ones are under way.
+    """Call ``in_width`` with a fixed width."""
+    return in_width(runtime, loads, Width(loads=max_loads, bytes=max_bytes))
 
-    It begins gently, so that whoever wants one result does not pay for many. At most ``max_loads`` run
-    or wait to be taken, of at most ``max_bytes`` together; a larger one runs alone. The first failure
-    ends it. Closing it, or cancelling the consumer, cancels what runs and waits for that.
+
+async def in_width(runtime: Runtime, loads: Iterable[Load[T]], width: Width) -> AsyncIterator[T]:
+    """Yield the results of ``loads`` in their order, while the next ones are under way.
+
+    A gentle start means that whoever wants one result does not pay for many. A load that is larger
+    than the width runs alone. The first failure ends the iteration. Closing the iterator, or
+    cancelling the consumer, cancels what runs and waits for that.
     """
     waiting = iter(loads)
     upcoming = next(waiting, None)
     running: deque[tuple[int, asyncio.Task[T]]] = deque()
-    held_bytes, allowed = 0, min(FIRST_AHEAD, max_loads)
+    held_bytes, allowed = 0, FIRST_AHEAD if width.starts_gently else width.loads
     try:
         while upcoming is not None or running:
             while upcoming is not None and (
                 not running
-                or (len(running) < allowed and held_bytes + upcoming.size_bytes <= max_bytes)
+                or (
+                    len(running) < min(allowed, width.loads)
+                    and held_bytes + upcoming.size_bytes <= width.bytes
+                )
             ):
                 running.append((upcoming.size_bytes, runtime.spawn(upcoming.start(), "prefetch")))
                 held_bytes += upcoming.size_bytes
                 upcoming = next(waiting, None)
             result = await running[0][1]
             held_bytes -= running.popleft()[0]
-            allowed = min(2 * allowed, max_loads)
+            allowed = min(2 * allowed, 2 * width.loads)
             yield result
             del result
     finally:

@@ -16,17 +16,17 @@ from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.sealed import INDEX_ROW_BYTES, Footer, SealedIndex, parse_footer, parse_index
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import End, Sealed, Segment
+from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS
 from woodpecker.errors import Corrupt
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
 TAIL_BYTES = 64 << 10  # read from the end at first: footer, register and a usual index
 FIRST_RANGE_BYTES = 512 << 10  # ranges double up to the next, so that small reads stay small
-RANGE_BYTES = 4 << 20
-MAX_RANGES = 8
-MAX_AHEAD_BYTES = 32 << 20
+RANGE_BYTES = REQUEST_BYTES
 CACHED_INDEX_BYTES = 16 << 20  # per object store
 
 
@@ -66,7 +66,7 @@ class _IndexCache:
 _CACHES: WeakKeyDictionary[ObjectStore, _IndexCache] = WeakKeyDictionary()
 
 
-class SealedSource:
+class SealedSource(ReadsAhead):
     """BlockSource over a sealed object.
 
     Args:
@@ -77,6 +77,7 @@ class SealedSource:
     def __init__(self, objects: ObjectStore, runtime: Runtime, ref: SegmentRef) -> None:
         sealed, end = ref.segment.sealed, ref.segment.end
         assert sealed is not None and end is not None
+        super().__init__(runtime)
         self._objects = objects
         self._runtime = runtime
         self._ref = ref
@@ -92,7 +93,11 @@ class SealedSource:
         index = await self._index()
         previous: bytes | None = None
         loads = self._ranges(index, _first_block(index, seq))
-        results = in_order(self._runtime, loads, max_loads=MAX_RANGES, max_bytes=MAX_AHEAD_BYTES)
+        if self._objects.local_path(self._sealed.key) is None:
+            results = self.ahead.in_order(loads)
+        else:
+            max_bytes = USUAL_SLOTS * RANGE_BYTES
+            results = in_order(self._runtime, loads, max_loads=USUAL_SLOTS, max_bytes=max_bytes)
         async with closing(results):
             async for blocks in results:
                 for block in blocks:
@@ -163,7 +168,7 @@ class SealedSource:
     # --- blocks ---
 
     def _ranges(self, index: SealedIndex, first: int) -> Iterator[Load[list[Block]]]:
-        max_bytes = FIRST_RANGE_BYTES
+        max_bytes = RANGE_BYTES if self.ahead.is_wide else FIRST_RANGE_BYTES
         while first < len(index):
             end = index.run(first, max_bytes)
             size_bytes = index.span(first, end)[1]

@@ -5,10 +5,8 @@ What somebody has set stays as it is.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from woodpecker.logstore.settings import NodeSettings
@@ -21,39 +19,6 @@ LEAST_BYTES = 1 << 20
 MOST_QUEUES = 16
 _NODE = NodeSettings(node="any")
 JOURNAL = {"queue_max_bytes": _NODE.queue_max_bytes, "cache_bytes": _NODE.cache_bytes}
-
-
-def available_bytes(root: Path = Path("/")) -> int:
-    """Memory of the container or service that this process is in, else of the machine."""
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([machine, *_limits(root)])
-
-
-def _limits(root: Path) -> Iterator[int]:
-    """Of all control groups that this process is in: of version 2, then of version 1."""
-    try:
-        groups = (root / "proc/self/cgroup").read_text().splitlines()
-    except OSError:
-        return
-    for _, controllers, path in (line.split(":", 2) for line in groups):
-        if controllers not in ("", "memory"):
-            continue
-        mount = root / "sys/fs/cgroup" / controllers
-        name = "memory.limit_in_bytes" if controllers else "memory.max"
-        # In a container the path may be the machine's, and the mount show the container's group alone.
-        for group in (mount, *(mount / part for part in _ways(path))):
-            try:
-                text = (group / name).read_text().strip()
-            except OSError:
-                continue
-            if text.isdigit():
-                yield int(text)
-
-
-def _ways(path: str) -> Iterator[Path]:
-    here = Path(path.lstrip("/"))
-    yield here
-    yield from here.parents
 
 
 async def pchannels_to_fit(records: StreamRecords, settings: StreamSettings) -> int:

@@ -27,6 +27,17 @@ class ObjectInfo:
     modified_ms: int  # by the store's clock; 0 where unknown
 
 
+@dataclass(frozen=True, slots=True)
+class WideStream:
+    """Parts for ``write_stream``, with a hint that a store may ignore: how many bytes to send at once."""
+
+    parts: AsyncIterable[Buffer]
+    at_once_bytes: int
+
+    def __aiter__(self) -> AsyncIterator[Buffer]:
+        return aiter(self.parts)
+
+
 class ObjectStore(Protocol):
     """A bucket or directory, under one root prefix."""
 

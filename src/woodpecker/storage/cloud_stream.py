@@ -10,7 +10,7 @@ import obstore
 
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.base import Buffer
+from woodpecker.storage.base import Buffer, WideStream
 from woodpecker.storage.cloud_errors import SDK_ERRORS
 
 if TYPE_CHECKING:
@@ -20,6 +20,12 @@ if TYPE_CHECKING:
 
 PART_BYTES = 8 * 1024 * 1024  # x 10,000 parts: objects up to 80 GiB
 PARTS_AT_ONCE = 4
+
+
+def parts_at_once(parts: AsyncIterable[Buffer]) -> int:
+    """Return how many parts of a multipart upload are in flight at once."""
+    wanted = parts.at_once_bytes // PART_BYTES if isinstance(parts, WideStream) else 0
+    return max(PARTS_AT_ONCE, wanted)
 
 
 class _GaveUp(OSError):
@@ -64,7 +70,7 @@ class Upload:
             head.append(bytes(part))
             size += len(head[-1])
             if size > PART_BYTES:
-                return await self._run_multipart(head, source)
+                return await self._run_multipart(head, source, parts_at_once(parts))
         await self._mapped(
             obstore.put_async(
                 self._store, self._path, b"".join(head),
@@ -73,11 +79,13 @@ class Upload:
         )  # fmt: skip
         return size
 
-    async def _run_multipart(self, head: list[bytes], rest: AsyncIterator[Buffer]) -> int:
+    async def _run_multipart(
+        self, head: list[bytes], rest: AsyncIterator[Buffer], at_once: int
+    ) -> int:
         put = obstore.put_async(
             self._store, self._path, self._feed(),
             attributes=self._attributes, use_multipart=True,
-            chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE,
+            chunk_size=PART_BYTES, max_concurrency=at_once,
         )  # fmt: skip
         sending = self._runtime.spawn(self._mapped(put), f"upload {self._path}")
         size = 0

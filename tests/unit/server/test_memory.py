@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from woodpecker.server.memory import JOURNAL, available_bytes, journal_within, streaming_within
+from woodpecker.host.memory import available_bytes
+from woodpecker.server.memory import JOURNAL, journal_within, streaming_within
 from woodpecker.streaming.settings import DEFAULTS
 
 MIB = 1 << 20

@@ -151,7 +151,7 @@ class ModelBucket:
                 while content.size - sent_bytes > cloud_stream.PART_BYTES:
                     if not sent_bytes:
                         await self._send(0)  # This request starts the multipart upload.
-                    while len(sending) >= cloud_stream.PARTS_AT_ONCE:
+                    while len(sending) >= cloud_stream.parts_at_once(parts):
                         _, sending = await asyncio.wait(sending, return_when="FIRST_COMPLETED")
                     sending.add(asyncio.create_task(self._send(cloud_stream.PART_BYTES)))
                     sent_bytes += cloud_stream.PART_BYTES

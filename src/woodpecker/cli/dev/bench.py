@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Annotated, TypeAlias
@@ -357,6 +358,32 @@ def profile(
     from woodpecker.bench import profile as bench
 
     measure(run, lambda target, say: bench.run(target, seconds, say))
+
+
+@app.command("model")
+def model(
+    put_ms: Annotated[float, typer.Option(min=1, max=10_000, help="median latency of a PUT")] = 100,
+    link: Annotated[
+        float | None, typer.Option(min=1, metavar="MB/S", help="bandwidth; default: no limit")
+    ] = None,
+    size: Annotated[
+        int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="of an entry")
+    ] = 16_384,
+    seconds: Annotated[float, typer.Option(min=0.1, max=600, help="of virtual time")] = 20,
+) -> None:
+    """Write, seal, take over and read a log on the model of a distant bucket. CPU time does not count."""
+    from woodpecker.bench.distant.distance import Distance
+    from woodpecker.bench.distant.flood import life_of_a_log
+    from woodpecker.bench.distant.model import run_model
+
+    work = partial(life_of_a_log, seconds=seconds, entry_bytes=size)
+    life = run_model(work, Distance(put_ms=put_ms), link_mb_s=link)
+    sealed = f"{life.sealed_mb_s:,.0f} MB/s" if life.sealed_mb_s else "needs more --seconds"
+    print(f"model of a bucket whose PUTs take {put_ms:g} ms; these are not figures of this machine")
+    print(f"writing   {life.written_mb_s:,.0f} MB/s, {life.puts_per_gib:,.0f} PUTs per GiB")
+    print(f"sealing   {sealed}")
+    print(f"takeover  {life.takeover_s:.1f} s")
+    print(f"reading   {life.read_mb_s:,.0f} MB/s")
 
 
 @app.command("guard")

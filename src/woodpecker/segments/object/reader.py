@@ -18,18 +18,17 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.object.tail import ObjectTail
-from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.prefetch import Load, closing
+from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
-PREFETCH_BLOCKS = 8
-PREFETCH_BYTES = 32 << 20
 USUAL_BLOCK_BYTES = 4 << 20  # the cut size; a listing would tell the true one
 FIRST_LOOK_MS, LAST_LOOK_MS = 20.0, 1_000.0
 MAX_PROBES_AT_ONCE = 32
 MAX_PROBES_BEFORE_LISTING = 62
 
 
-class ObjectSource:
+class ObjectSource(ReadsAhead):
     """BlockSource over numbered block objects."""
 
     def __init__(
@@ -39,6 +38,7 @@ class ObjectSource:
         ref: SegmentRef,
         find_tail: Callable[[], ObjectTail | None],
     ) -> None:
+        super().__init__(runtime)
         self._objects = objects
         self._runtime = runtime
         self._ref = ref
@@ -65,9 +65,7 @@ class ObjectSource:
             Load(size_bytes=USUAL_BLOCK_BYTES, start=partial(self._fetch, number))
             for number in range(first, count)
         )
-        fetched = in_order(
-            self._runtime, loads, max_loads=PREFETCH_BLOCKS, max_bytes=PREFETCH_BYTES
-        )
+        fetched = self.ahead.in_order(loads, _raw_bytes)
         async with closing(fetched):
             async for block in fetched:
                 if block is None:
@@ -259,3 +257,7 @@ class ObjectSource:
 
     def _where(self) -> str:
         return f"{self._objects.url}: log {self._ref.log_id}, segment {self._ref.segment.id}"
+
+
+def _raw_bytes(block: Block | None) -> int:
+    return 0 if block is None else block.header.raw_body_bytes

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
@@ -32,6 +33,7 @@ from woodpecker.segments.base import (
     Recovered,
     SegmentRef,
 )
+from woodpecker.segments.object.link import Link
 from woodpecker.segments.object.reader import ObjectSource
 from woodpecker.segments.object.tail import Tails
 from woodpecker.segments.object.writer import ObjectSegmentWriter
@@ -53,6 +55,8 @@ class ObjectSegments:
         self._objects = objects
         self._runtime = runtime
         self._tails = Tails()
+        # By log id. A writer prepares its next segment while the last one still holds the link.
+        self._links: WeakValueDictionary[str, Link] = WeakValueDictionary()
         self._probed = False
 
     async def prepare(
@@ -68,6 +72,7 @@ class ObjectSegments:
             self._runtime,
             log_id=log_id,
             segment=segment,
+            link=self._links.setdefault(log_id, Link(self._objects, self._runtime)),
             tails=self._tails,
             read_manifest=read_manifest,
             timeout_ms=timeout_ms,

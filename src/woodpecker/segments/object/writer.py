@@ -13,6 +13,7 @@ from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, PackedBlock
 from woodpecker.core import object_append as rules
 from woodpecker.core.manifest import End, Manifest, Segment
+from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -26,13 +27,11 @@ from woodpecker.runtime.retry import Backoff, delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.segments.base import ReadManifest
+from woodpecker.segments.object.link import Link
 from woodpecker.segments.object.tail import ObjectTail, Tails
 from woodpecker.storage.base import Buffer, ObjectStore
 
 T = TypeVar("T")
-
-CUT_BYTES = 4 << 20
-SLOTS = 8
 
 
 @dataclass(slots=True)
@@ -48,8 +47,7 @@ class _Sent:
 class ObjectSegmentWriter:
     """Creates one object per block concurrently, acknowledges in order and ends with a mark."""
 
-    cut_bytes = CUT_BYTES
-    slots = SLOTS
+    cut_bytes = REQUEST_BYTES
     partial_slots = 1
     can_be_stranded = False
     wants_roll = False
@@ -62,6 +60,7 @@ class ObjectSegmentWriter:
         *,
         log_id: str,
         segment: Segment,
+        link: Link,
         tails: Tails,
         read_manifest: ReadManifest,
         timeout_ms: int,
@@ -70,6 +69,7 @@ class ObjectSegmentWriter:
         self._runtime = runtime
         self._log_id = log_id
         self._segment = segment
+        self._link = link
         self._tails = tails
         self._tail: ObjectTail | None = None  # set by ``begin``
         self._read_manifest = read_manifest
@@ -80,6 +80,11 @@ class ObjectSegmentWriter:
         self._last_trouble = ""
         self._ended: WoodpeckerError | None = None  # the error for blocks submitted after the end
         self._is_watched = False
+
+    @property
+    def slots(self) -> int:
+        """The width of the window, which follows the link."""
+        return self._link.window.slots
 
     def begin(self, segment: Segment) -> None:
         """Let readers in this process follow the segment, now that this writer surely owns it."""
@@ -181,8 +186,9 @@ class ObjectSegmentWriter:
         """Create the object, retrying while it was certainly not sent, and report the result."""
         backoff = Backoff(self._runtime)
         while number in self._sent:  # stop if the block has failed meanwhile
+            sent, slots = self._sent[number], self.slots
             try:
-                await self._objects.create(self._key(number), self._sent[number].data)
+                latency_ms = await self._link.create(self._key(number), sent.data, self._may_send)
             except (AlreadyExists, OutcomeUnknown) as error:
                 self._last_trouble = str(error)
                 self._advance(rules.Unclear(number=number))
@@ -192,8 +198,18 @@ class ObjectSegmentWriter:
                 # or bucket is missing), so repeat it.
                 await self._bear(error, backoff)
             else:
+                if sent.block is not None:
+                    self._link.stored(
+                        latency_ms=latency_ms,
+                        size_bytes=sent.block.header.raw_body_bytes,
+                        slots_then=slots,
+                        in_flight=len(self._sent),
+                    )
                 self._advance(rules.Stored(number=number))
                 return
+
+    def _may_send(self) -> bool:
+        return not self._pipeline.failed
 
     async def _judge(self, number: int) -> None:
         """Resolve an unclear create by reading the object, then the manifest unless it is ours.

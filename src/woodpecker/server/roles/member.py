@@ -25,13 +25,14 @@ from woodpecker.app.streaming import make_dialer
 from woodpecker.codec import records
 from woodpecker.core.joining import Manner
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener
 from woodpecker.logstore.replay import IDENTITY
 from woodpecker.rpc.credentials import ANY_HOST, parse_address
 from woodpecker.server import process
 from woodpecker.server.exposition import joined
 from woodpecker.server.http import Page, Site
-from woodpecker.server.memory import available_bytes, journal_within
+from woodpecker.server.memory import journal_within
 from woodpecker.server.process import METRICS_TYPE, ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild

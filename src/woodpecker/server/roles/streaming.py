@@ -16,6 +16,7 @@ from woodpecker.core.costs import is_billed
 from woodpecker.core.ids import check_name
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
+from woodpecker.host.memory import available_bytes
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
 from woodpecker.rpc.keyring import Keyring
@@ -27,7 +28,7 @@ from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
-from woodpecker.server.memory import available_bytes, pchannels_to_fit, streaming_within
+from woodpecker.server.memory import pchannels_to_fit, streaming_within
 from woodpecker.server.process import ProcessBase, is_on
 from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.kafka import KafkaRole, KafkaSettings, make_kafka_settings, near

@@ -206,7 +206,9 @@ class ObjectModel(Model[World]):
                     )
 
     def _listings(self, world: World, index: int, taker: Taker, name: str) -> Iterator[Step]:
-        earlier = frozenset(range(taker.effect.number if isinstance(taker.effect, walk.List) else 0))
+        earlier = frozenset(
+            range(taker.effect.number if isinstance(taker.effect, walk.List) else 0)
+        )
         blocks = _numbers(world.store, self._rules.listed_as_blocks) - earlier
         marks = _numbers(world.store, OWN_MARK + MARK) - blocks - earlier
         yield (
@@ -241,7 +243,8 @@ class ObjectModel(Model[World]):
 
     def _walked(self, world: World, index: int, event: walk.Event) -> World:
         state, effect = self._walk(world.takers[index].state, event)
-        phase = {walk.Ended: "close", walk.List: "list"}.get(type(effect), "walk")
+        phase = "close" if isinstance(effect, walk.Ended) else "walk"
+        phase = "list" if isinstance(effect, walk.List) else phase
         return _with(world, index, Taker(phase, state, effect))
 
     # --- sealing, collection, reading ---

@@ -1,0 +1,112 @@
+"""How much memory this process has, and the part of it that wide windows to a bucket share."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+WINDOWS_SHARE, WINDOWS_MOST_BYTES = 1 / 8, 1 << 30
+
+
+def available_bytes(root: Path = Path("/")) -> int:
+    """Memory of the container or service that this process is in, else of the machine."""
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([machine, *_limits(root)])
+
+
+def _limits(root: Path) -> Iterator[int]:
+    """Of all control groups that this process is in: of version 2, then of version 1."""
+    try:
+        groups = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    for _, controllers, path in (line.split(":", 2) for line in groups):
+        if controllers not in ("", "memory"):
+            continue
+        mount = root / "sys/fs/cgroup" / controllers
+        name = "memory.limit_in_bytes" if controllers else "memory.max"
+        # In a container the path may be the machine's, and the mount show the container's group alone.
+        for group in (mount, *(mount / part for part in _ways(path))):
+            try:
+                text = (group / name).read_text().strip()
+            except OSError:
+                continue
+            if text.isdigit():
+                yield int(text)
+
+
+def _ways(path: str) -> Iterator[Path]:
+    here = Path(path.lstrip("/"))
+    yield here
+    yield from here.parents
+
+
+class Budget:
+    """Memory that writers, readers and sealing borrow when a distant bucket needs a wide window.
+
+    Each of them works without a loan too, so nobody ever waits for the budget. Any thread may use it.
+
+    Attributes:
+        limit_bytes: None until the first loan, which sets it from the memory that is available.
+    """
+
+    def __init__(self, limit_bytes: int | None = None) -> None:
+        self.limit_bytes = limit_bytes
+        # A loan ends with its holder, even if the holder's event loop was simply dropped.
+        self._loans: WeakKeyDictionary[Loan, tuple[int, int]] = WeakKeyDictionary()
+        self._lock = threading.Lock()
+
+    @property
+    def lent_bytes(self) -> int:
+        """The sum of all loans."""
+        with self._lock:
+            return sum(granted for _, granted in self._loans.values())
+
+    def fit_to(self, available: int) -> None:
+        """Set the limit for a process that may use ``available`` bytes in all."""
+        self.limit_bytes = min(WINDOWS_MOST_BYTES, int(available * WINDOWS_SHARE))
+
+    def lend(self, loan: Loan, wanted_bytes: int) -> int:
+        """Replace a loan, and return its new size.
+
+        When the others want more than is left, it shrinks to an equal share.
+        """
+        if self.limit_bytes is None:
+            self.fit_to(available_bytes())
+        limit = self.limit_bytes or 0
+        with self._lock:
+            self._loans.pop(loan, None)
+            if not wanted_bytes:
+                return 0
+            others = list(self._loans.values())
+            share = max(limit // (len(others) + 1), limit - sum(wanted for wanted, _ in others))
+            free = limit - sum(granted for _, granted in others)
+            size_bytes = max(0, min(wanted_bytes, share, free))
+            self._loans[loan] = wanted_bytes, size_bytes
+            return size_bytes
+
+    def forget(self) -> None:
+        """Start afresh in a forked child, where the holders of the loans and of the lock do not run."""
+        self._loans, self._lock = WeakKeyDictionary(), threading.Lock()
+
+
+WINDOWS = Budget()
+os.register_at_fork(after_in_child=WINDOWS.forget)
+
+
+class Loan:
+    """What one holder has borrowed from a budget, by default the one of this process."""
+
+    def __init__(self, budget: Budget = WINDOWS) -> None:
+        self._budget = budget
+        self._wanted_bytes = 0
+
+    def resize(self, wanted_bytes: int) -> int:
+        """Ask for ``wanted_bytes`` in all, or give everything back with 0. Return what is granted."""
+        if not wanted_bytes and not self._wanted_bytes:
+            return 0
+        self._wanted_bytes = wanted_bytes
+        return self._budget.lend(self, wanted_bytes)
