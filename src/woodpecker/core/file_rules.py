@@ -213,10 +213,11 @@ def cuts_published(position: Position, published_bytes: int) -> bool:
 class Pace:
     """How fast syncs are, and so whether the event loop may wait for one (mutable, one per disk)."""
 
-    __slots__ = ("_mean_ms", "_thread_until_ms")
+    __slots__ = ("_max_ms", "_mean_ms", "_thread_until_ms")
 
-    def __init__(self) -> None:
-        self._mean_ms = INLINE_MAX_MS  # nothing is known yet: the first syncs go to a thread
+    def __init__(self, max_ms: float = INLINE_MAX_MS) -> None:
+        self._max_ms = max_ms
+        self._mean_ms = max_ms  # nothing is known yet: the first syncs go to a thread
         self._thread_until_ms = 0.0
 
     def took(self, sync_ms: float, now_ms: float) -> None:
@@ -227,4 +228,4 @@ class Pace:
 
     def allows_inline(self, now_ms: float) -> bool:
         """Whether a small block may be written and synced in the event loop now."""
-        return self._mean_ms < INLINE_MAX_MS and now_ms >= self._thread_until_ms
+        return self._mean_ms < self._max_ms and now_ms >= self._thread_until_ms

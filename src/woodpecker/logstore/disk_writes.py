@@ -29,6 +29,9 @@ MAX_PARTS = 512  # of one system call; Linux takes 1024
 ZEROS_BYTES = 512 << 10
 ZERO_FOR_BYTES = 128 << 10  # larger writes gain less from zeros than those cost
 INLINE_BYTES = 16 << 10  # more than that has come from several writers: they gain by overlap
+# A node's event loop has little to do but wait for its journal, so it accepts slower syncs than that
+# of an application. The measured time includes the wait for a CPU after the sync.
+INLINE_MAX_MS = 1.0
 
 _ZEROS = memoryview(mmap(-1, ZEROS_BYTES))
 
@@ -52,10 +55,9 @@ class Write:
 
     def run(self) -> None:
         """Write and sync. Raises: OSError."""
-        self.zeros.take(self.offset + self.size_bytes)
-        at = self.offset
-        for first in range(0, len(self.parts), MAX_PARTS):
-            at = _write_all(self.file, self.parts[first : first + MAX_PARTS], at)
+        end = self.offset + self.size_bytes
+        self.zeros.take(end)
+        _write_all(self.file, self.parts, self.offset, end)
         self.file.sync()
 
     def settle(self, error: OSError | None) -> None:
@@ -78,7 +80,7 @@ class Writer:
         self._error: OSError | None = None
         self._at_thread = 0  # writes that it has and that are not settled
         self._usual_bytes = 0.0  # largest of the last writes; falls slowly
-        self._pace = Pace()
+        self._pace = Pace(INLINE_MAX_MS)
         self._now_ms = SystemRuntime().monotonic_ms  # a real disk has the real time
 
     @property
@@ -196,20 +198,20 @@ class ZeroAhead:
         self._is_asked = False
 
 
-def _write_all(file: DataFile, parts: Sequence[memoryview], offset: int) -> int:
-    """Write the parts one behind the other; returns where they end. Raises: OSError."""
-    left = list(parts)
-    while left:
-        count = os.pwritev(file.fd, left, offset)
+def _write_all(file: DataFile, parts: Sequence[memoryview], offset: int, end: int) -> None:
+    """Write the parts, which fill the range from ``offset`` to ``end``. Raises: OSError."""
+    while True:
+        count = os.pwritev(file.fd, parts[:MAX_PARTS], offset)
+        if offset + count == end:
+            return
         count -= count % UNIT_BYTES  # after a short write: go on from a whole unit
         if count <= 0:
             raise OSError(errno.EIO, "the file system takes no more bytes")
         offset += count
-        left = _without(left, count)
-    return offset
+        parts = _without(parts, count)
 
 
-def _without(parts: list[memoryview], count: int) -> list[memoryview]:
+def _without(parts: Sequence[memoryview], count: int) -> list[memoryview]:
     """What is left of the parts behind their first ``count`` bytes."""
     for index, part in enumerate(parts):
         if count < len(part):

@@ -25,6 +25,7 @@ from woodpecker.core.file_rules import (
     proves_damage,
     takeover_plan,
 )
+from woodpecker.logstore import disk_writes
 
 WHO = Identity(log_id="ab" * 16, segment_id=3, epoch=7)
 HERE = Position(offset=8192, block=5, seq=100, digest=b"d" * 16)
@@ -120,3 +121,14 @@ def test_the_loop_waits_for_fast_disks_only():
     for _ in range(50):
         pace.took(INLINE_MAX_MS * 2, 2000)
     assert not pace.allows_inline(10_000)
+
+
+def test_a_node_waits_inline_for_slower_syncs_than_an_application_but_not_for_slow_ones():
+    def allows(pace, sync_ms):
+        for _ in range(100):
+            pace.took(sync_ms, 0.0)
+        return pace.allows_inline(0.0)
+
+    assert not allows(Pace(), 0.7)
+    assert allows(Pace(disk_writes.INLINE_MAX_MS), 0.7)
+    assert not allows(Pace(disk_writes.INLINE_MAX_MS), 2.0)
