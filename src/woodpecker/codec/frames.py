@@ -19,7 +19,7 @@ straight into it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
 import msgspec
@@ -28,7 +28,7 @@ from msgspec import Struct
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.header import MAX_BLOCK_BYTES
 from woodpecker.codec.messages import AnyMessage
-from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 
 MAGIC = b"WP"
 VERSION = 1
@@ -39,8 +39,9 @@ LARGE_BYTES = 64 << 10  # from here on a payload is worth a system call of its o
 SCRATCH_BYTES = 128 << 10
 PEEK_BYTES = 512  # holds the header and message of a block
 
-_COVERED = struct.Struct("<2sBBIIQ")
-_HEADER = struct.Struct("<2sBBIIQI")
+_START = MAGIC + bytes([VERSION, 0])  # the magic, the version and the flags
+_COVERED = struct.Struct("<4sIIQ")
+_HEADER = struct.Struct("<4sIIQI")
 _COVERED_BYTES = _COVERED.size
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(AnyMessage).decode
@@ -68,7 +69,7 @@ def encode(message: AnyMessage, request_id: int = 0, payload_bytes: int = 0) -> 
             f"a message of {len(meta)} bytes with a payload of {payload_bytes}: at most "
             f"{MAX_META_BYTES} and {MAX_PAYLOAD_BYTES} can be sent"
         )
-    covered = _COVERED.pack(MAGIC, VERSION, 0, len(meta), payload_bytes, request_id)
+    covered = _COVERED.pack(_START, len(meta), payload_bytes, request_id)
     return covered + crc32(meta, crc32(covered)).to_bytes(4, "little") + meta
 
 
@@ -107,7 +108,7 @@ class Parser:
         """Where the next bytes are to go; never empty."""
         return self._window if self._head is None else self._payload[self._filled :]
 
-    def received(self, count: int) -> Iterator[Frame]:
+    def received(self, count: int) -> Iterable[Frame]:
         """``count`` bytes were put into ``buffer()``: the frames that are whole now.
 
         To be exhausted before the next ``buffer()``.
@@ -117,14 +118,14 @@ class Parser:
         """
         if self._head is not None:
             self._filled += count
-            yield from self._finish_payload()
-        elif not self._rest:
-            yield from self._parse(self._scratch[:count])
-        else:
-            self._rest += self._scratch[:count]
-            if len(self._rest) >= self._needed:
-                held, self._rest = self._rest, bytearray()
-                yield from self._parse(memoryview(held))
+            return () if self._filled < len(self._payload) else (self._finish_payload(*self._head),)
+        if not self._rest:
+            return self._parse(self._scratch[:count])
+        self._rest += self._scratch[:count]
+        if len(self._rest) < self._needed:
+            return ()
+        held, self._rest = self._rest, bytearray()
+        return self._parse(memoryview(held))
 
     def feed(self, data: Buffer) -> Iterator[Frame]:
         """Take bytes that are somewhere else already. Raises: as ``received``."""
@@ -140,7 +141,13 @@ class Parser:
         """All frames in ``data``; what is left of it is copied."""
         at, end = 0, len(data)
         while end - at >= HEADER_BYTES:
-            meta_bytes, payload_bytes, request_id, crc = self._header(data, at)
+            start, meta_bytes, payload_bytes, request_id, crc = _HEADER.unpack_from(data, at)
+            if (
+                start != _START
+                or meta_bytes > self.max_meta_bytes
+                or payload_bytes > self.max_payload_bytes
+            ):
+                raise self._refusal(start, meta_bytes, payload_bytes)
             body = at + HEADER_BYTES + meta_bytes
             if end < body:
                 self._needed = HEADER_BYTES + meta_bytes
@@ -148,60 +155,48 @@ class Parser:
             meta = data[at + HEADER_BYTES : body]
             if crc32(meta, crc32(data[at : at + _COVERED_BYTES])) != crc:
                 raise Corrupt("a frame fails its checksum", where="wire")
-            message = _message(meta)
+            try:
+                message: AnyMessage = _decode(meta)
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+                raise Corrupt(
+                    f"a frame holds no message of this version: {error}", where="wire"
+                ) from error
             at = body + payload_bytes
             if not payload_bytes:
                 self._window = self._scratch
                 yield Frame(message, request_id, _NOTHING)
                 continue
-            self._begin_payload(message, request_id, payload_bytes, data[body:at])
-            yield from self._finish_payload()
+            self._payload = self._allocate(message, payload_bytes)
+            if at <= end:
+                self._payload[:] = data[body:at]
+                yield self._finish_payload(message, request_id)
+            else:
+                self._payload[: end - body] = data[body:]
+                self._head, self._filled = (message, request_id), end - body
         else:
             self._needed = HEADER_BYTES
-        self._rest += data[at:]
+        if at < end:
+            self._rest += data[at:]
 
-    def _header(self, data: memoryview, at: int) -> tuple[int, int, int, int]:
-        magic, version, flags, meta_bytes, payload_bytes, request_id, crc = _HEADER.unpack_from(
-            data, at
+    def _refusal(self, start: bytes, meta_bytes: int, payload_bytes: int) -> WoodpeckerError:
+        """Build the error for a header that is not acceptable."""
+        if not start.startswith(MAGIC):
+            return Corrupt("no frame begins here (wrong magic)", where="wire")
+        if start != _START:
+            return InvalidRequest(
+                f"a frame of version {start[2]} with flags {start[3]:#x} was sent by a newer version "
+                "of Woodpecker; upgrade this one"
+            )
+        return Corrupt(
+            f"a frame claims a message of {meta_bytes} and a payload of {payload_bytes} bytes: at "
+            f"most {self.max_meta_bytes} and {self.max_payload_bytes} are taken here",
+            where="wire",
         )
-        if magic != MAGIC:
-            raise Corrupt("no frame begins here (wrong magic)", where="wire")
-        if version != VERSION or flags:
-            raise InvalidRequest(
-                f"a frame of version {version} with flags {flags:#x} was sent by a newer version of "
-                "Woodpecker; upgrade this one"
-            )
-        if meta_bytes > self.max_meta_bytes or payload_bytes > self.max_payload_bytes:
-            raise Corrupt(
-                f"a frame claims a message of {meta_bytes} and a payload of {payload_bytes} bytes: at "
-                f"most {self.max_meta_bytes} and {self.max_payload_bytes} are taken here",
-                where="wire",
-            )
-        return meta_bytes, payload_bytes, request_id, crc
 
-    def _begin_payload(
-        self, message: AnyMessage, request_id: int, size_bytes: int, first: memoryview
-    ) -> None:
-        self._payload = self._allocate(message, size_bytes)
-        self._payload[: len(first)] = first
-        self._filled = len(first)
-        self._head = (message, request_id)
-
-    def _finish_payload(self) -> Iterator[Frame]:
-        if self._head is None or self._filled < len(self._payload):
-            return
-        message, request_id = self._head
+    def _finish_payload(self, message: AnyMessage, request_id: int) -> Frame:
         payload, self._payload, self._head = self._payload, _NOTHING, None
         is_large = len(payload) >= LARGE_BYTES
         # behind a large payload probably comes another: take little more than its header, so that
         # nearly all of it is received where it belongs
         self._window = self._scratch[:PEEK_BYTES] if is_large else self._scratch
-        yield Frame(message, request_id, payload)
-
-
-def _message(meta: memoryview) -> AnyMessage:
-    try:
-        message: AnyMessage = _decode(meta)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Corrupt(f"a frame holds no message of this version: {error}", where="wire") from error
-    return message
+        return Frame(message, request_id, payload)

@@ -238,18 +238,18 @@ def refusal(me: Identity, floor: int, replica: Replica | None, target: Target) -
 
 
 def _take(replica: Replica, block: BlockIn) -> Decision:
-    last = replica.queued
-    if block.number <= replica.last:
+    last, last_number = replica.queued, replica.last
+    if block.number <= last_number:
         assert last is not None
         if block.number == last.number and block.digest != last.digest:
             return _decide(Verdict.MISMATCH, replica)
         return _decide(Verdict.WAIT, replica)
-    if block.number > replica.last + 1:
+    if block.number > last_number + 1:
         return _decide(Verdict.GAP, replica)
     if last is not None and block.prev_digest != last.digest:
         return _decide(Verdict.MISMATCH, replica)
     tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-    return _decide(Verdict.STORE, replace(replica, queued=tip))
+    return Decision(verdict=Verdict.STORE, replica=replace(replica, queued=tip), last=tip.number)
 
 
 def _decide(verdict: Verdict, replica: Replica | None) -> Decision:

@@ -19,6 +19,7 @@ from woodpecker.codec.journal import (
 from woodpecker.logstore.buffers import Buffers, Place
 
 STAGE_BYTES = 256 << 10
+_ZEROS = memoryview(bytes(UNIT_BYTES))
 
 Done = Callable[[Exception | None], None]
 """Told when a group is on the disk (None), or that it never will be."""
@@ -85,12 +86,13 @@ class Group:
     def small(self, payload: Buffer) -> tuple[memoryview, int, int]:
         """Put a payload behind room for its record's header: (memory, where in it, offset in the file)."""
         size = RECORD_BYTES + len(payload)
-        view = self._open(aligned(size))
+        whole = aligned(size)
+        view = self._open(whole)
         at = self._at
         view[at + RECORD_BYTES : at + size] = payload
-        self._at = at + aligned(size)
-        if self._at > at + size:
-            view[at + size : self._at] = bytes(self._at - at - size)
+        self._at = at + whole
+        if whole > size:
+            view[at + size : at + whole] = _ZEROS[: whole - size]
         if self._head is None:
             self._head = view, at
         return view, at, self.records_at + self.size_bytes + at - self._from
@@ -100,7 +102,7 @@ class Group:
         self._close()
         size = RECORD_BYTES + payload_bytes
         whole = padded(size)
-        place[size:whole] = bytes(whole - size)
+        place[size:whole] = _ZEROS[: whole - size]
         view = memoryview(place)
         if self._head is None:
             self._head = view, 0
@@ -119,9 +121,10 @@ class Group:
     def _open(self, size_bytes: int) -> memoryview:
         """The stage, with room for so many bytes at ``_at``."""
         view = self._view
-        if view is not None and self._at + size_bytes <= len(view):
-            return view
-        self._close()
+        if view is not None:
+            if self._at + size_bytes <= len(view):
+                return view
+            self._close()
         self._stage.ensure(size_bytes)
         view = self._view = self._stage.view
         self._from = self._at = self._stage.free_at
@@ -133,7 +136,7 @@ class Group:
         if view is None:
             return
         end = self._from + padded(self._at - self._from)
-        view[self._at : end] = bytes(end - self._at)
+        view[self._at : end] = _ZEROS[: end - self._at]
         self.parts.append(view[self._from : end])
         self.size_bytes += end - self._from
         self._stage.free_at = end

@@ -291,11 +291,12 @@ class Journal:
         self._at_disk.popleft()
         self.queued_bytes -= group.payload_bytes
         self.queued_records -= group.records
-        # Keep the next group's callbacks after this group's, however fast its write is.
-        self._is_settling = True
-        # Start the next write before sending responses, so that the disk works meanwhile.
-        self._start_writing()
-        self._is_settling = False
+        if self._waiting:
+            # Keep the next group's callbacks after this group's, however fast its write is.
+            self._is_settling = True
+            # Start the next write before sending responses, so that the disk works meanwhile.
+            self._start_writing()
+            self._is_settling = False
         self._tell(group, None)
 
     def _fail(self, error: OSError) -> None:

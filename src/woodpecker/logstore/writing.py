@@ -120,11 +120,11 @@ class Writing:
             self.appended += 1
         elif decision.verdict is Verdict.WAIT:
             assert copy is not None
+            copy.heard_ms = self._runtime.monotonic_ms()
             self._journal.when_synced(partial(self._block_synced, copy, header.number, responder))
         else:
             self._refuse(responder, target, decision)
             return
-        copy.heard_ms = self._runtime.monotonic_ms()
         if request.lac > copy.replica.lac:
             self._move_lac(copy, request.lac)
 

@@ -24,6 +24,7 @@ from woodpecker.rpc.base import Handler
 
 REQUEST_COST_BYTES = 256  # the flow control cost of a request, excluding its payload
 _REQUESTS = frozenset(get_args(Request)) - {Hello}
+_WITH_PAYLOAD = (Append, Repair)
 
 Send = Callable[[bytes, Sequence[Buffer]], None]
 
@@ -63,7 +64,7 @@ class Dispatcher:
 
     def allocate(self, message: AnyMessage, size_bytes: int) -> memoryview:
         """Return a buffer for a payload. Raises: Corrupt: this message must not have one."""
-        if not isinstance(message, Append | Repair):
+        if not isinstance(message, _WITH_PAYLOAD):
             raise Corrupt(f"a {type(message).__name__} with a payload", where="wire")
         place = self._handler.allocate(size_bytes)
         return memoryview(bytearray(size_bytes)) if place is None else place
@@ -90,7 +91,7 @@ class Dispatcher:
         if self._is_closed or not number:
             return
         try:
-            head = encode(message, number, sum(map(len, parts)))
+            head = encode(message, number, sum(map(len, parts)) if parts else 0)
         except InvalidRequest as error:
             head, parts = encode(_refusal(error), number), ()
         self._send(head, parts)

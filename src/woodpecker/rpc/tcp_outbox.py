@@ -97,8 +97,10 @@ class Outbox:
         self.flush()
 
     def _write(self) -> None:
+        is_few = len(self._parts) <= PARTS_AT_ONCE
+        parts = self._parts if is_few else list(islice(self._parts, PARTS_AT_ONCE))
         try:
-            sent = os.writev(self._socket, list(islice(self._parts, PARTS_AT_ONCE)))
+            sent = os.writev(self._socket, parts)
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError as error:

@@ -92,7 +92,8 @@ class Pipe:
         if not link.is_open:
             return  # ``cut`` comes soon
         # answers to what was sent before a refusal may have come after it
-        self._next = max(self._next, pipeline.acked[self.index] + 1)
+        if self._next <= pipeline.acked[self.index]:
+            self._next = pipeline.acked[self.index] + 1
         while self._next <= pipeline.sent and self._bytes < PIPE_BYTES:
             if link.unsent_bytes >= LINK_BYTES:
                 self.peer.stall(self)
@@ -147,7 +148,7 @@ class Pipe:
         self, link: Link, round_: int, size_bytes: int, outcome: Answer | WoodpeckerError
     ) -> None:
         is_current = round_ == self._round and not self.is_lost
-        if isinstance(outcome, WoodpeckerError):
+        if not isinstance(outcome, Answer):
             if is_current:
                 self._failed(link, outcome)
             return

@@ -86,6 +86,7 @@ class QuorumSegmentWriter:
         self.visible_seq = segment.base_seq
         self.on_roll: Callable[[], None] | None = None
         self._watch = watch
+        self._loop = asyncio.get_running_loop()
         self._segment = segment
         self._read_manifest = read_manifest
         self._timeout_ms = timeout_ms
@@ -147,7 +148,7 @@ class QuorumSegmentWriter:
         pipeline = self.pipeline
         count = pipeline.sent - pipeline.lac
         if not count:
-            return 0 if self._is_doomed() else 1
+            return 0 if pipeline.lost and self._is_doomed() else 1
         window = PRESSED_WINDOW_BYTES if self._is_pressed() else WINDOW_BYTES
         has_room = self._open_bytes + self.cut_bytes <= window and count < WINDOW_BLOCKS
         if self._is_doomed():
@@ -180,12 +181,12 @@ class QuorumSegmentWriter:
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
         """Send the next block to all replicas."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[None] = self._loop.create_future()
         if self._ended is not None:
             future.set_exception(self._ended)  # the block is not sent to any node
             return future
         header, size = block.header, len(block.buffer)
-        now_ms = self._sent_ms = self._watch.now_ms()
+        now_ms = self._sent_ms = self._watch.runtime.monotonic_ms()
         self._blocks[header.number] = _Block(block.buffer, future, header.end_seq, now_ms)
         self._kept_bytes += size
         self._open_bytes += size
@@ -230,17 +231,17 @@ class QuorumSegmentWriter:
     def _advance(self, event: rules.Event) -> None:
         self.pipeline, effects = rules.step(self.pipeline, event)
         for effect in effects:
-            match effect:
-                case rules.Send():
-                    for pipe in self._pipes:
-                        pipe.pump()
-                case rules.Acknowledge(number=number):
-                    self._acknowledge(number)
-                case rules.Judge(member=member):
-                    work = self._judge(member)
-                    self._judging = self._watch.runtime.spawn(work, f"judge {self._where()}")
-                case rules.Fail():
-                    self._fail(effect)
+            # These tests are several times cheaper than a ``match``, and they run for every block.
+            if isinstance(effect, rules.Send):
+                for pipe in self._pipes:
+                    pipe.pump()
+            elif isinstance(effect, rules.Acknowledge):
+                self._acknowledge(effect.number)
+            elif isinstance(effect, rules.Judge):
+                work = self._judge(effect.member)
+                self._judging = self._watch.runtime.spawn(work, f"judge {self._where()}")
+            else:
+                self._fail(effect)
 
     def _acknowledge(self, number: int) -> None:
         """Complete the futures of all blocks up to ``number``, which are now confirmed."""
@@ -472,7 +473,7 @@ class QuorumSegmentWriter:
         if self._ended is not None:
             return None
         if self._moved is None:
-            self._moved = asyncio.get_running_loop().create_future()
+            self._moved = self._loop.create_future()
         return self._moved
 
     def _wake(self) -> None:
