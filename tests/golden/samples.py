@@ -40,6 +40,7 @@ from woodpecker.core.register import (
     Register,
 )
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
+from woodpecker.streaming.codec.column import encode_column
 
 LOG_ID = "0123456789abcdef" * 2
 TOKEN = "fedcba9876543210" * 2
@@ -313,6 +314,11 @@ BINARY = [
         file="stream-columns.v1",
         make=stream_samples.encode_columns,
         value=stream_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-broadcast-sized.v1",
+        make=lambda: encode_column(stream_samples.SIZED_BROADCAST),
+        value=stream_samples.SIZED_BROADCAST,
     ),
     Golden(
         file="stream-checkpoint.v1",

@@ -46,6 +46,9 @@ COLUMNS = [
     StreamColumn(term=5, limit=1_700_000_000_000_000, low=90, vcid=vcid, body=body)
     for vcid, body in enumerate(_BODIES)
 ]
+SIZED_BROADCAST = StreamColumn(
+    term=5, limit=99, low=90, vcid=1, body=Broadcast(id=4, floor=3, size_bytes=600), offset=7
+)
 
 FOLD = Fold(
     next_seq=120,

@@ -23,6 +23,7 @@ from tests.golden.stream_samples import decode_columns
 from woodpecker.codec import endmark, records, sealed
 from woodpecker.codec.block import Block, parse_header
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
+from woodpecker.streaming.codec.column import decode_column
 
 HERE = Path(__file__).parent
 DECODERS: dict[str, Callable[[bytes], Any]] = {
@@ -40,6 +41,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "store.v1.json": records.decode_store_marker,
     "endmark.v1": endmark.parse,
     "stream-columns.v1": decode_columns,
+    "stream-broadcast-sized.v1": decode_column,
     "stream-checkpoint.v1": decode_checkpoint,
 }
 

@@ -103,6 +103,7 @@ class Member:
                 settings=settings,
                 observer=observer,
                 refuses=refuses,
+                rules=lambda: self.authorizer.rules,
             )
         if roles.node:
             self.node = StreamingNode(

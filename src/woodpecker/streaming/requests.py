@@ -169,6 +169,7 @@ class AppendControl(Request["ControlWritten"]):
     Clients send vc-trim, which takes the right to manage the channel.
 
     ``kind``: vc-create, vc-delete, vc-trim, vc-keep, broadcast. ``broadcast_floor``: lowest unfinished id.
+    The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
     """
 
     pchannel: str

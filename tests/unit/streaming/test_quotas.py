@@ -81,3 +81,32 @@ async def test_so_does_a_limit_on_consumers():
             assert await read(separate) == []
             with pytest.raises(Overloaded, match="1 consumers"):
                 await read(partition)
+
+
+@on_virtual_time
+async def test_broadcasts_are_slowed_down_and_slow_producers_down():
+    async with limited("q*", bytes_s=20_000) as (_, admin):
+        channel = await admin.create_channel("q")
+        waits = [await seconds_of(admin.broadcast(["q"], bytes(60_000), key=k)) for k in "abcd"]
+        assert 7 < sum(waits) < 10
+        assert await seconds_of(admin.broadcast(["db"], b"no quota", key="e")) < 1
+        assert await seconds_of(send(channel)) > 1
+
+
+@on_virtual_time
+async def test_a_broadcast_over_the_stored_bytes_reaches_none_of_its_targets():
+    async with limited("q*", bytes_kept=100_000) as (_, admin):
+        channel, other = await admin.create_channel("q"), await admin.create_channel("other")
+        for key in "ab":
+            await admin.broadcast(["q"], bytes(60_000), key=key)
+        await asyncio.sleep(5)
+        for write in (admin.broadcast(["other", "q"], b"more", key="c"), send(channel)):
+            with pytest.raises(Overloaded, match="100000 bytes kept"):
+                await write
+        assert (len(await read(channel)), await read(other)) == (2, [])
+        await admin.broadcast(["q"], bytes(60_000), key="b")
+        await admin.delete_channel("q")
+        await admin.create_channel("q")
+        await asyncio.sleep(2)
+        await admin.broadcast(["other", "q"], b"more", key="c")
+        assert await read(other) == [b"more"]

@@ -3,6 +3,7 @@
 A column is one byte of format, one of kind (0x80: who does not know it must not go on), and a msgpack
 array: term, tick limit, low, vcid, then the fields of its kind in the order of ``core/batch_meta.py``, and behind
 them the first offset, if it delivers anything. Fields may be added at the end where passing over them does no harm.
+Such a field is the size of a broadcast, which follows its offset and only matters to quotas.
 """
 
 from __future__ import annotations
@@ -85,6 +86,7 @@ class _Broadcast(_Head):
     floor: _Number
     type: str
     offset: _Optional = batch_meta.NO_OFFSET
+    size_bytes: _Number = 0
 
 
 class _Records(_Head):
@@ -194,7 +196,13 @@ def encode_column(column: StreamColumn) -> bytes:
     body = column.body
     kind = _BY_BODY[type(body)]
     wire = (column.term, column.limit, column.low, column.vcid, *kind.values(body))
-    if column.offset >= 0:
+    if isinstance(body, batch_meta.Broadcast):
+        wire = wire[:-1]
+        if body.size_bytes:
+            wire = (*wire, column.offset, body.size_bytes)
+        elif column.offset >= 0:
+            wire = (*wire, column.offset)
+    elif column.offset >= 0:
         wire = (*wire, column.offset)
     elif isinstance(body, batch_meta.Rebalance) and body.left is None:
         wire = wire[:-1]

@@ -15,6 +15,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
+from woodpecker.streaming.coordinator.broadcast_quotas import wait_for_quotas
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
@@ -72,6 +73,7 @@ class BroadcastManager:
         self._runtime = context.runtime
         self._owners = owners
         self._settings = context.settings
+        self._rules = context.rules
         self._epoch = context.epoch
         self._on_deposed = context.on_deposed
         self._counters = Counters()
@@ -102,12 +104,13 @@ class BroadcastManager:
         if found is not None:
             return found
         targets = await self._targets(request.targets)
+        await wait_for_quotas(self._owners, self._rules(), targets)
         task = self._by_key.get(request.key)
         if task is None:
             record = BroadcastRecord(
                 id=0,
                 key=request.key,
-                targets=targets,
+                targets=tuple((target.name, target.vcid) for target in targets),
                 payload=request.payload,
                 type=request.type,
                 resources=tuple(sorted(set(request.resources))),
@@ -194,7 +197,7 @@ class BroadcastManager:
         record = (await self._records.load(keys.broadcast(found.id))).record
         return None if record is None or broadcasts.is_tombstone(record) else record
 
-    async def _targets(self, names: Sequence[str]) -> tuple[tuple[str, int], ...]:
+    async def _targets(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
         """Return all partitions of these channels. Raises: Refused: NOT_FOUND, INVALID."""
         heads = await self._active(names)
         parts = [
@@ -205,7 +208,7 @@ class BroadcastManager:
         if len(heads) + len(others) > most:
             text = f"these channels have {len(heads) + len(others)} partitions; a broadcast reaches {most}"
             raise _refused(ErrorCode.INVALID, text)
-        return tuple((record.name, record.vcid) for record in (*heads, *others))
+        return [*heads, *others]
 
     async def _active(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
         found = [await self._channel(name) for name in names]

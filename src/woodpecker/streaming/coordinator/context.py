@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.reachability import ReachabilityProbe
@@ -38,6 +39,7 @@ class CoordinatorContext:
         on_deposed: is called with the reason when another coordinator has taken over.
         probe: asks other members whether they reach a node.
         refuses: detects nodes that are certainly gone.
+        rules: returns the users and quotas as this process last read them.
     """
 
     records: StreamRecords
@@ -52,3 +54,4 @@ class CoordinatorContext:
     on_deposed: Callable[[str], None]
     probe: ReachabilityProbe
     refuses: Refuses = never
+    rules: Callable[[], Rules | None] = Rules

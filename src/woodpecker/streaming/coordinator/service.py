@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeVar, cast
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
@@ -29,6 +29,7 @@ from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.coordinator.context import CoordinatorContext, MakeLog, Refuses, never
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core import election
+from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.streaming.core.records import CoordinatorRecord
@@ -60,6 +61,7 @@ class Coordinator:
         make_log: makes the log of that name for a pchannel, or finds it made; its id.
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
+        rules: returns the current quotas, for broadcasts.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class Coordinator:
         settings: StreamSettings,
         observer: Observer = SILENT,
         refuses: Refuses = never,
+        rules: Callable[[], Rules | None] = Rules,
     ) -> None:
         self._records = StreamRecords(store, runtime)
         self._runtime = runtime
@@ -87,6 +90,7 @@ class Coordinator:
         self._is_too_old = False
         self._probe = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
+        self._rules = rules
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
         self._asked_ms = self._early_ms = -math.inf
@@ -286,12 +290,8 @@ class Coordinator:
             beat_ms=self._settings.beat_ms,
             slow_ttl_ms=slow_ttl_ms(self._settings, self._records.store.url),
         )
-        self._seen = Seen(
-            record=await hold.take(
-                lambda before: self._elected(before, epoch, beats_count=beats_count)
-            ),
-            version=None,
-        )
+        won = await hold.take(lambda before: self._elected(before, epoch, beats_count=beats_count))
+        self._seen = Seen(record=won, version=None)
         context = CoordinatorContext(
             records=self._records,
             runtime=self._runtime,
@@ -310,6 +310,7 @@ class Coordinator:
             on_deposed=end,
             probe=self._probe,
             refuses=self._refuses,
+            rules=self._rules,
         )
         leadership = CoordinatorTerm(context)
         _log.info("coordinator %d at %s leads", epoch, self._address)

@@ -100,12 +100,14 @@ class AbortTxn(Struct, frozen=True, kw_only=True):
 class Broadcast(Struct, frozen=True, kw_only=True):
     """One broadcast on the channel ``vcid``, which is delivered like a message.
 
-    ``floor`` is the lowest id of an unfinished broadcast.
+    ``floor`` is the lowest id of an unfinished broadcast. ``size_bytes`` is the size of its payload,
+    for storage quotas. It is 0 if an earlier version wrote it, or if offsets are not counted yet.
     """
 
     id: int
     floor: int
     type: str = ""
+    size_bytes: int = 0
 
 
 class Null(Struct, frozen=True, kw_only=True):
@@ -236,9 +238,9 @@ class BatchMeta(Struct, frozen=True, kw_only=True):
 
     @property
     def size_bytes(self) -> int:
-        """The size of its messages. A broadcast counts as 0."""
+        """The size of its messages."""
         body = self.column.body
-        return body.size_bytes if isinstance(body, (Data, Records)) else 0
+        return body.size_bytes if isinstance(body, (Data, Records, Broadcast)) else 0
 
     @property
     def messages(self) -> int:

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.access import Quota, Rules, quotas_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
+CHECK_QUOTA = "check-quota"  # the kind of ``AppendControl`` that asks whether writing is allowed
 SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
 # Kafka producers wait this much longer than needed. Native producers, which are refused and ask
 # again over the network, would otherwise always find the quota used up.

@@ -21,6 +21,7 @@ from woodpecker.streaming.core.orders import (
     judge_keep,
     judge_trim,
 )
+from woodpecker.streaming.core.quotas import CHECK_QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
@@ -101,6 +102,10 @@ async def append_control(
     # Check the size here: the log would reject the record only after the fold had applied it.
     if size > most:
         raise InvalidRequest(f"a payload of {size} bytes; allowed are {most}")
+    if request.kind == CHECK_QUOTA:
+        if refusal := leader.pressure_on(request.vcid).refusal:
+            raise Refused(refusal)
+        return requests.ControlWritten(position=leader.position)
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
         await leader.settled()
@@ -133,6 +138,10 @@ async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> Batc
     try:
         meta = leader.sequencer.write_control(write.body, vcid=write.vcid, payload=payload)
         leader.timers.decided()
+        if isinstance(write.body, Broadcast):
+            leader.context.quotas.wrote(
+                leader.name, leader.sequencer.fold, write.vcid, len(payload)
+            )
         await leader.written(meta)
     except InvalidRequest:  # nothing was changed
         raise
@@ -160,7 +169,10 @@ def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | 
             return judge_keep(fold, request.vcid, keep)
         case "broadcast":
             broadcast = Broadcast(
-                id=request.broadcast_id, floor=request.broadcast_floor, type=request.type
+                id=request.broadcast_id,
+                floor=request.broadcast_floor,
+                type=request.type,
+                size_bytes=len(request.payload) if fold.counted_from >= 0 else 0,
             )
             return judge_broadcast(fold, request.vcid, broadcast)
     text = f"control records of kind {request.kind!r} are not known here"

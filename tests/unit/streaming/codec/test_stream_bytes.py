@@ -78,6 +78,7 @@ BODIES: list[Body] = [
 COUNTED: list[Body] = [
     BODIES[0],
     Broadcast(id=5, floor=3),
+    Broadcast(id=5, floor=3, size_bytes=60_000),
     Records(count=5, size_bytes=100, newest_ms=99, producer=1 << 62, epoch=0, sequence=7),
 ]
 COLUMNS = [
