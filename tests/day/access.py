@@ -65,7 +65,7 @@ class UsersWithTls(Feature):
             outsider.consume(TOPIC)
         with refused(Reason.NOT_FOUND):
             outsider.subscription_lags(TOPIC)
-        # The step that follows finds out whether a refused reset has moved the readers all the same.
+        # The check of the lags that follows finds out whether a refused reset has moved the readers all the same.
         for position in day.positions:
             with refused(Reason.NOT_FOUND, Reason.DENIED):
                 position.reset(outsider, "latest")
@@ -82,9 +82,13 @@ class Quota(Feature):
     def check(self, day):
         with refused(Reason.QUOTA):
             day.client.create("shop.third", Topic())
-        # A second's worth is free and one batch may be of any size, but the next one has to wait.
-        # This is a lower bound, which a busy machine cannot break.
+        # A member that has just taken the log over knows nothing of what was written before.
+        assert any(self._is_slowed_down(day) for _ in range(3))
+
+    def _is_slowed_down(self, day):
+        """A second's worth is free and one batch may be of any size, but the next one has to wait."""
         began = time.monotonic()
-        day.produce(NEIGHBOUR, count=1, size=4 * self.RATE)
+        day.produce(NEIGHBOUR, count=1, size=3 * self.RATE)
         day.produce(NEIGHBOUR, count=1)
-        assert time.monotonic() - began > 2.5
+        # This is a lower bound, which a busy machine cannot break.
+        return time.monotonic() - began > 1.9

@@ -26,6 +26,8 @@ def day(case, tmp_path, request, monkeypatch):
     environment = clean_env(
         AWS_ACCESS_KEY_ID=SeaweedServer.ACCESS_KEY,
         AWS_SECRET_ACCESS_KEY=SeaweedServer.SECRET_KEY,
+        XDG_CONFIG_HOME=str(tmp_path / "home"),
+        XDG_DATA_HOME=str(tmp_path / "home"),
         WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES=str(16 << 20),
     )
     for name in os.environ.keys() - environment.keys():

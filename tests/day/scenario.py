@@ -213,7 +213,18 @@ class Day:
         for position in self.positions:
             position.assert_lag(self.client)
 
+    def check_what_the_operator_sees(self):
+        for found in self.shell.json("channel", "list", "--sizes"):
+            sent = self.sent[found["name"]]
+            expected = len(sent), sum(len(payload) for _, payload in sent)
+            # The command counts for a limited time, and says so if that was too short.
+            assert (found["messages"], found["bytes"]) == expected or not found["is_exact"]
+        assert TOPIC in self.shell.run("channel", "describe", TOPIC)
+        assert Subscription.name in self.shell.run("subscription", "list", TOPIC)
+        assert TOPIC in self.shell.run("group", "describe", Group.name)
+
     def check_everything(self):
         for feature in self.features:
             feature.check(self)
+        self.check_what_the_operator_sees()
         self.check_messages_and_lags()

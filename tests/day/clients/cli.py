@@ -18,13 +18,20 @@ UNAVAILABLE = 13
 
 class CliClient(Client):
     def run(self, *words):
-        """The output of a command, which finds the service through its store."""
+        """The output of a command."""
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
+        is_for_groups = "group" in words
+        # A user with a key has no access to the store, where the others find the addresses.
+        if self.login.key:
+            env["WOODPECKER_STREAMING_ADDRESS"] = ",".join(self.addresses("channels"))
+            words += ("--kafka", self.service.alive[0].kafka) if is_for_groups else ()
+        else:
+            words = (*self.service.location.flags, *words)
         deadline = time.monotonic() + TIMEOUT_S
         while True:
-            done = CliRunner().invoke(app, [*self.service.location.flags, *words], env=env)
+            done = CliRunner().invoke(app, words, env=env)
             # Other commands wait for a new leader. Those for groups tell the user to try again.
-            if "group" not in words or done.exit_code != UNAVAILABLE or time.monotonic() > deadline:
+            if not is_for_groups or done.exit_code != UNAVAILABLE or time.monotonic() > deadline:
                 break
             time.sleep(0.2)
         if done.exit_code in REASONS:
