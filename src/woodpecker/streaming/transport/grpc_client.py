@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -39,6 +40,7 @@ NO_METHOD = (
 )
 CUT = "Socket closed"  # what gRPC says of a server that wants TLS
 PROBE_TIMEOUT_S = 1.0
+WATCH_END_S = 1.0  # closing a channel ends its watches at once, so this is only a safeguard
 # What a server answers that does not know the call, or the caller; all else is said by who is before it.
 ANSWERS = (
     grpc.StatusCode.UNIMPLEMENTED,
@@ -78,6 +80,7 @@ class GrpcDialer:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._former: list[grpc.aio.Channel] = []  # with certificates that were replaced since
         self._tasks = TaskSet(runtime)
+        self._watches = TaskSet(runtime)
         self._streams: dict[int, GrpcStream] = {}
         self._made = 0
         self.is_closed = False
@@ -92,6 +95,9 @@ class GrpcDialer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for channel in (*self._channels.values(), *self._former):
             await channel.close()
+        if watches := list(self._watches):
+            await asyncio.wait(watches, timeout=WATCH_END_S)
+            await cancel_and_wait(*watches)
 
     # --- for endpoints and streams ---
 
@@ -109,6 +115,21 @@ class GrpcDialer:
                 else grpc.aio.secure_channel(address, self._credentials, options=self._options)
             )
         return self._channels[address]
+
+    async def state_change(
+        self, channel: grpc.aio.Channel, state: grpc.ChannelConnectivity
+    ) -> None:
+        """Wait until the channel has left this state, or is closed.
+
+        gRPC cannot cancel such a watch, and logs a traceback if it ends after its event loop. So it
+        outlives a caller that is cancelled, and ``close`` waits for it.
+        """
+
+        async def watch() -> None:
+            with suppress(grpc.aio.UsageError):  # the channel was closed meanwhile
+                await channel.wait_for_state_change(state)
+
+        await asyncio.shield(self._watches.spawn(watch(), "watch a connection"))
 
     def _look_at_files(self) -> None:
         """What is opened from now on uses the certificates that are there now; streams go on as they are."""
@@ -217,7 +238,7 @@ class GrpcEndpoint:
                     if state is grpc.ChannelConnectivity.READY:
                         return
                     if state is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-                        await channel.wait_for_state_change(state)
+                        await self._dialer.state_change(channel, state)
                     elif found := await _why_not(channel):
                         cause = found
                         break

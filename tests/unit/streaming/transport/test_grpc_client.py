@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import grpc.aio
 import pytest
 
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import grpc_client
@@ -104,3 +106,22 @@ async def test_who_is_answered_without_a_connection_looks_again_after_a_pause(
         ErrorCode.UNAVAILABLE
     )
     assert 1 <= len(probes) <= 20
+
+
+async def test_closing_waits_until_grpc_has_stopped_watching(silent, dialer, monkeypatch):
+    """gRPC cannot cancel a watch. If it ends after its event loop, the next loop logs a traceback."""
+    is_watching, ended = asyncio.Event(), []
+    watch = grpc.aio._channel.Channel.wait_for_state_change
+
+    async def observed(channel, state):
+        if state is grpc.ChannelConnectivity.CONNECTING:
+            is_watching.set()
+        await watch(channel, state)
+        ended.append(state)
+
+    monkeypatch.setattr(grpc.aio._channel.Channel, "wait_for_state_change", observed)
+    call = asyncio.ensure_future(dialer.endpoint(silent).call(ADD))
+    await is_watching.wait()
+    await cancel_and_wait(call)
+    await dialer.close()
+    assert grpc.ChannelConnectivity.CONNECTING in ended
