@@ -17,6 +17,7 @@ from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import Watched
 from woodpecker.kafka.ports import Fetched, Refused
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
@@ -26,7 +27,6 @@ from woodpecker.kafka.wire.records_api import (
     FetchPartitionResponse,
     FetchRequest,
     FetchResponse,
-    FetchTopic,
     FetchTopicResponse,
 )
 from woodpecker.kafka.wire.tables import encode
@@ -59,13 +59,13 @@ class _Topic:
 
     __slots__ = ("idle", "name", "reads", "rows")
 
-    def __init__(self, asked: FetchTopic) -> None:
-        self.name = asked.topic
-        self.rows = cast("Rows[FetchPartition]", asked.partitions)
+    def __init__(self, name: str, rows: Rows[FetchPartition]) -> None:
+        self.name = name
+        self.rows = rows
         self.idle: list[bytes | None] = []
         self.reads: dict[int, _Read] = {}
 
-    def response(self) -> FetchTopicResponse:
+    def full_response(self) -> Encoded:
         """Join the responses of all partitions, without copying any records."""
         idle = cast("list[bytes]", self.idle)
         parts: list[Part] = []
@@ -75,18 +75,35 @@ class _Topic:
             parts += read.parts
             begin = position + 1
         parts.append(b"".join(idle[begin:]))
-        partitions = cast("Sequence[FetchPartitionResponse]", Encoded(len(idle), parts))
-        return FetchTopicResponse(topic=self.name, partitions=partitions)
+        return Encoded(len(idle), parts)
+
+    def incremental_response(self, session: FetchSession) -> Encoded:
+        """Join the responses of the partitions about which the session's client lacks news."""
+        served = [position for position, read in self.reads.items() if read.size_bytes]
+        positions = session.respond(self.name, self.idle, served)
+        parts: list[Part] = []
+        for position in positions:
+            idle = self.idle[position]
+            parts += self.reads[position].parts if idle is None else (idle,)
+        return Encoded(len(positions), parts)
 
 
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
-    """Return whole batches from the requested partitions, in the order of the request.
-
-    Fetch sessions are not supported, which the response says with session id 0.
-    """
-    topics = [_Topic(topic) for topic in request.topics if topic.partitions]
+    """Return whole batches from the requested partitions, in the order of the request or session."""
+    session = context.session.fetch_session
+    try:
+        asked = session.partitions_for(request, context.session.version)
+    except Refused as refusal:
+        return FetchResponse(error_code=refusal.reason, responses=())
+    topics = [_Topic(name, rows) for name, rows in asked]
     await _FetchPoll(context, request).run(topics)
-    return FetchResponse(responses=[topic.response() for topic in topics])
+    responses = []
+    for topic in topics:
+        encoded = topic.incremental_response(session) if session.id else topic.full_response()
+        if encoded.count:
+            partitions = cast("Sequence[FetchPartitionResponse]", encoded)
+            responses.append(FetchTopicResponse(topic=topic.name, partitions=partitions))
+    return FetchResponse(session_id=session.id, responses=responses)
 
 
 class _FetchPoll:

@@ -200,7 +200,7 @@ class _Reader:
         with source.block("if at > end:"):
             source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
         rows, read_row = source.constant("Rows", Rows), source.constant(f"read_{title}", read)
-        source.add(f"{name} = {rows}(data[begin:at], {row_bytes}, {read_row})")
+        source.add(f"{name} = {rows}.split(data[begin:at], {row_bytes}, {read_row})")
 
 
 class _Writer:

@@ -1,0 +1,134 @@
+"""Fetch sessions (KIP-227), in which requests and responses name only what has changed.
+
+They save the server little, because idle partitions cost it almost nothing anyway. They save the
+client from handling a response for each of its partitions in every Fetch.
+
+A session belongs to its connection. A client that reconnects is told that its session is unknown,
+and starts a new one with a full request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import compress, count
+from operator import ne
+from typing import cast
+
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.encoded import Rows
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest
+
+NEW_EPOCH, NO_EPOCH = 0, -1  # a full request that starts a session, and one without a session
+INT32_MAX = 0x7FFFFFFF
+# A session is limited to the partitions that a full request of about this size names.
+SESSION_MAX_BYTES = 1 << 20
+_ROW_BYTES = 28
+_UNSENT = b""
+
+Asked = Sequence[tuple[str, Rows[FetchPartition]]]
+"""The topics of a Fetch by name, each with at least one partition."""
+
+
+class _Topic:
+    """Holds the partitions of one topic. Both dicts are by partition, and in the same order."""
+
+    def __init__(self, rows: Rows[FetchPartition]) -> None:
+        self.asked: dict[int, bytes] = {}  # the latest encoded request
+        self.sent: dict[int, bytes] = {}  # the latest encoded response, if it had no records
+        self._read = rows.read
+
+    def rows(self) -> Rows[FetchPartition]:
+        return Rows(list(self.asked.values()), self._read)
+
+
+class FetchSession:
+    """Keeps the one session of a connection.
+
+    Attributes:
+        id: The id of the session, or 0 while there is none.
+    """
+
+    def __init__(self) -> None:
+        self.id = 0
+        self._last_id = self._next_epoch = self._version = 0
+        self._topics: dict[str, _Topic] = {}
+
+    def partitions_for(self, request: FetchRequest, version: int) -> Asked:
+        """Apply a request to the session, and return all the partitions that it stands for.
+
+        Raises:
+            Refused: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH.
+        """
+        named = [
+            (topic.topic, cast("Rows[FetchPartition]", topic.partitions))
+            for topic in request.topics
+            if topic.partitions
+        ]
+        epoch = request.session_epoch
+        if epoch in (NEW_EPOCH, NO_EPOCH):
+            self._close()
+            if epoch == NO_EPOCH or not _fits((name, len(rows)) for name, rows in named):
+                return named
+            self.id = self._last_id = _following(self._last_id)
+            self._version = version
+        elif not self.id or request.session_id != self.id or version != self._version:
+            raise Refused(Error.FETCH_SESSION_ID_NOT_FOUND, "this connection has no such session")
+        elif epoch != self._next_epoch:
+            raise Refused(Error.INVALID_FETCH_SESSION_EPOCH, f"expected is {self._next_epoch}")
+        self._next_epoch = _following(epoch)
+        self._add(named)
+        if epoch != NEW_EPOCH:
+            for topic in request.forgotten_topics_data:
+                self._forget(topic.topic, topic.partitions)
+        if not _fits((name, len(topic.asked)) for name, topic in self._topics.items()):
+            self._close()
+            raise Refused(Error.FETCH_SESSION_ID_NOT_FOUND, "the session has grown too large")
+        return [(name, topic.rows()) for name, topic in self._topics.items()]
+
+    def respond(self, name: str, idle: Sequence[bytes | None], served: Sequence[int]) -> list[int]:
+        """Return the positions of those partitions of a topic that the response must include.
+
+        Args:
+            idle: The encoded response at each position, or None if the partition is not idle.
+            served: The positions that have records. They come last from now on, so that a full
+                response does not always leave out the same partitions.
+        """
+        topic = self._topics[name]
+        indexes = list(topic.sent)
+        changed = list(compress(count(), map(ne, idle, topic.sent.values())))
+        for position in changed:
+            topic.sent[indexes[position]] = idle[position] or _UNSENT
+        for index in map(indexes.__getitem__, served):
+            topic.asked[index], topic.sent[index] = topic.asked.pop(index), topic.sent.pop(index)
+        if served:
+            self._topics[name] = self._topics.pop(name)
+        return changed
+
+    def _add(self, named: Asked) -> None:
+        for name, rows in named:
+            topic = self._topics.get(name) or self._topics.setdefault(name, _Topic(rows))
+            for asked, row in zip(rows, rows.encoded, strict=True):
+                topic.asked[asked.partition], topic.sent[asked.partition] = row, _UNSENT
+
+    def _forget(self, name: str, indexes: Sequence[int]) -> None:
+        topic = self._topics.get(name)
+        if topic is None:
+            return
+        for index in indexes:
+            topic.asked.pop(index, None)
+            topic.sent.pop(index, None)
+        if not topic.asked:
+            del self._topics[name]
+
+    def _close(self) -> None:
+        self.id = 0
+        self._topics.clear()
+
+
+def _following(number: int) -> int:
+    return number % INT32_MAX + 1
+
+
+def _fits(topics: Iterable[tuple[str, int]]) -> bool:
+    return sum(len(name) + _ROW_BYTES * size for name, size in topics) <= SESSION_MAX_BYTES
