@@ -22,8 +22,12 @@ from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.runtime.runtime import Runtime
 
 FRAME_MAX_BYTES = 32 << 20
-# Reading pauses while unanswered requests exceed this size or HELD_MAX_COUNT.
+# Each connection may hold this much in unanswered requests before reading pauses. It may hold more
+# while all connections together stay below this plus the memory that the logs have borrowed.
 HELD_MAX_BYTES = 48 << 20
+# A Produce request counts with its size and this much for its objects.
+PRODUCE_OVERHEAD_BYTES = 2 << 10
+# Other requests can have large responses, so they count as so large that only this many fit.
 HELD_MAX_COUNT = 1000
 # This limits the waiting batches with acks=0 of all disconnected clients together.
 ORPHANED_MAX_BYTES = 256 << 20
@@ -85,6 +89,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             response, ``Later``, ``Last`` or ``Silence``.
         received: The receive buffer that all connections of an event loop share. Only an incomplete
             frame is copied out of it, so idle clients need no buffer of their own.
+        borrowed_bytes: Returns ``Partitions.borrowed_bytes``.
     """
 
     def __init__(
@@ -94,11 +99,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         listener: str,
         connections: set[KafkaConnection],
         received: bytearray,
+        borrowed_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self.session = Session(listener=listener, host="")
         self._answer = answer_for(self.session)
         self._runtime = runtime
         self._connections = connections
+        self._borrowed_bytes = borrowed_bytes
         self._received = self._buffer = received
         self._filled = 0
         self._oversized: OversizedRequest | None = None
@@ -204,6 +211,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._hang_up(error)
             return
         self._make_room(begin)
+        if self._is_reading and self._transport is not None and self._is_full:
+            self._is_reading = False
+            self._transport.pause_reading()
 
     # --- reading ---
 
@@ -231,17 +241,18 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._queue(request, len(frame))
 
     def _queue(self, request: Request, size: int) -> None:
+        is_produce = isinstance(request.body, ProduceRequest)
+        size += PRODUCE_OVERHEAD_BYTES if is_produce else HELD_MAX_BYTES // HELD_MAX_COUNT
         self._requests.append((request, size))
         self._held += size
         self._more.set()
-        if self._is_full and self._is_reading and self._transport is not None:
-            self._is_reading = False
-            self._transport.pause_reading()
 
     @property
     def _is_full(self) -> bool:
-        waiting = len(self._requests) + len(self._slots)
-        return self._held > HELD_MAX_BYTES or waiting > HELD_MAX_COUNT
+        if self._held <= HELD_MAX_BYTES:
+            return False
+        held = sum(one._held for one in self._connections)  # noqa: SLF001  of the same class
+        return held > HELD_MAX_BYTES + self._borrowed_bytes()
 
     def _make_room(self, begin: int) -> None:
         """Keep the bytes of an incomplete frame in a private buffer.

@@ -369,6 +369,13 @@ class Partition(Protocol):
 class Partitions(Protocol):
     """Looks up the partitions that this member leads."""
 
+    @property
+    def borrowed_bytes(self) -> int:
+        """How many more bytes than usual the logs keep in flight, to fill the link to a bucket.
+
+        The process's memory budget has granted them, so connections may hold as much more.
+        """
+
     async def open(self, topic: str, index: int) -> Partition:
         """Return the partition if this member leads it. A known one is returned without waiting.
 

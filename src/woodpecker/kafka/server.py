@@ -111,8 +111,9 @@ class KafkaServer:
 
     def _connect(self, listener: str) -> KafkaConnection:
         return KafkaConnection(
-            self._answer_for, self._runtime, listener, self._connections, self._received
-        )
+            self._answer_for, self._runtime, listener, self._connections, self._received,
+            lambda: self._context.partitions.borrowed_bytes,
+        )  # fmt: skip
 
     def _answer_for(self, session: Session) -> Answer:
         context = replace(self._context, session=session)

@@ -116,6 +116,7 @@ class MemoryLog:
     """Topics, Partitions, Groups, GroupLog and Brokers in one."""
 
     cluster_id = "memory"
+    borrowed_bytes = 0
 
     def __init__(self):
         self.by_name = {}

@@ -8,10 +8,13 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.errors import Overloaded
+from woodpecker.kafka import connection
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.segments.object.writer import ObjectSegmentWriter
 from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.virtual import on_virtual_time
 
 VALUES = [b"%d" % number for number in range(24)]
@@ -93,3 +96,53 @@ async def test_disks_that_stay_full_are_reported_and_writing_resumes_afterwards(
                 assert "the disks are full" in result.error_message
         await asyncio.sleep(60)
         assert (await client.produce("t", batch(b"second"))).base_offset == 1
+
+
+@on_virtual_time
+async def test_a_flood_leaves_room_in_the_queue_for_native_producers(monkeypatch):
+    async with a_service() as service:
+        client = await a_producer(service)
+        channel = await service.native.open_channel("t")
+        async with channel.producer() as producer:
+            await producer.send(b"native")
+            stall_the_bucket(monkeypatch, 3)
+            for _ in range(50):
+                client.send(produce_request("t", batch(bytes(1 << 20))))
+            await asyncio.sleep(2)
+            await producer.send(b"in between")
+        offsets = [(await next_result(client)).base_offset for _ in range(50)]
+        assert offsets == sorted(offsets)
+        assert offsets[-1] == 2 + 50
+
+
+def requests_until_paused(monkeypatch, client, request):
+    paused = []
+    monkeypatch.setattr(client, "pause_reading", lambda: paused.append(True))
+    for count in range(1, 5_000):
+        client.send(request)
+        if paused:
+            return count
+    return None
+
+
+@on_virtual_time
+async def test_connections_share_the_memory_that_the_logs_have_borrowed(monkeypatch):
+    monkeypatch.setattr(connection, "HELD_MAX_BYTES", 1_000_000)
+    request = produce_request("t", batch(bytes(100_000)))
+    async with a_service() as service:
+        first, second = await a_producer(service), service.connect()
+        monkeypatch.setattr(PchannelLeader, "borrowed_bytes", 2_000_000)
+        assert requests_until_paused(monkeypatch, first, request) == 30
+        assert requests_until_paused(monkeypatch, second, request) == 10
+
+
+@pytest.mark.parametrize(
+    ("request_", "most"),
+    [(produce_request("t", batch(b"v")), 500), (MetadataRequest(topics=[]), 1_000)],
+)
+@on_virtual_time
+async def test_tiny_requests_are_bounded_too(monkeypatch, request_, most):
+    monkeypatch.setattr(connection, "HELD_MAX_BYTES", 1_000_000)
+    async with a_service() as service:
+        client = await a_producer(service)
+        assert 0.9 * most < requests_until_paused(monkeypatch, client, request_) <= most

@@ -84,7 +84,7 @@ async def test_batches_without_acknowledgement_arrive_even_if_their_client_has_l
 
 @on_virtual_time
 async def test_what_clients_that_have_left_may_hold_in_memory_is_bounded(monkeypatch, caplog):
-    monkeypatch.setattr(connection, "ORPHANED_MAX_BYTES", 150_000)
+    monkeypatch.setattr(connection, "ORPHANED_MAX_BYTES", 300_000)
     async with a_service() as service:
         for client in await limited(service), service.connect():
             send_all(client, acks=0)

@@ -25,7 +25,7 @@ STEADY_MODEL = Goal("the same without a client's linger (model)", 2, "x")
 
 RATE, PUT_MS = 500.0, 60.0
 # How many times as long as the plan's slices. The flood must last through rolls and checkpoints.
-MODEL_FACTOR, REAL_FACTOR = 12, 6
+MODEL_FACTOR, REAL_FACTOR = 10, 6
 
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:

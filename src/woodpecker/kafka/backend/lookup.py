@@ -60,6 +60,11 @@ class LedPartitions:
         self._known: dict[tuple[str, int], _Known] = {}
         self._led: dict[str, _Led] = {}
 
+    @property
+    def borrowed_bytes(self) -> int:
+        """The memory that the logs of the open partitions have borrowed for their windows."""
+        return sum(led.leader.borrowed_bytes for led in self._led.values())
+
     async def open(self, topic: str, index: int) -> LedPartition:
         """Return the partition if this node leads it. Raises: Refused."""
         known = self._known.get((topic, index))

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from woodpecker import Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
+from woodpecker.client.queue_growth import growth_of
 from woodpecker.errors import NotWritten, OutOfRange, WoodpeckerError
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
@@ -151,6 +152,7 @@ class PchannelLeader:
         self._looking: asyncio.Task[None] | None = None
         self._signalled = -1
         self._room = asyncio.Event()
+        self._growth = growth_of(writer)
         self._level = level
         self._level_looked_ms = 0.0
 
@@ -258,10 +260,20 @@ class PchannelLeader:
         return self._closing
 
     @property
+    def borrowed_bytes(self) -> int:
+        """The memory that the writer has borrowed for a wide window to a distant bucket."""
+        return self._growth.extra_bytes
+
+    @property
+    def queue_max_bytes(self) -> int:
+        """The limit for unacknowledged batches. Without growing, it would keep the window narrow."""
+        return self.settings.queue_bytes + self._growth.extra_bytes
+
+    @property
     def pressure(self) -> Pressure:
         """The current backpressure on new batches. An empty queue accepts a batch of any size."""
         settings, queued = self.settings, self.sequencer.queued_bytes
-        room = settings.queue_bytes - queued if queued else _ROOMY_BYTES
+        room = self.queue_max_bytes - queued if queued else _ROOMY_BYTES
         return Pressure(
             is_rejecting=self.rate.mode is Mode.REJECT,
             room_bytes=room,
@@ -276,7 +288,7 @@ class PchannelLeader:
         """Whether ``wait_for_room`` would return at once."""
         sequencer = self.sequencer
         queued = sequencer.queued_bytes
-        is_full = bool(queued) and queued + size_bytes > self.settings.queue_bytes
+        is_full = bool(queued) and queued + size_bytes > self.queue_max_bytes
         return sequencer.ended is not None or not (is_full or sequencer.ticks.wait_us(now.clock_us))
 
     async def wait_for_room(self, size_bytes: int) -> None:
@@ -284,11 +296,14 @@ class PchannelLeader:
 
         Call this before validating a batch, because nothing may await after that [C5].
         """
-        sequencer, most = self.sequencer, self.settings.queue_bytes
+        sequencer = self.sequencer
         while not sequencer.ended:
             if sequencer.wait_ms > 0:
                 await self.runtime.sleep_ms(min(sequencer.wait_ms, _NAP_MS))
-            elif sequencer.queued_bytes and sequencer.queued_bytes + size_bytes > most:
+            elif (
+                sequencer.queued_bytes
+                and sequencer.queued_bytes + size_bytes > self.queue_max_bytes
+            ):
                 self._room.clear()
                 await self._room.wait()
             else:

@@ -76,7 +76,8 @@ class Upkeep:
         """
         leader = self._leader
         fold = leader.sequencer.fold.copy()
-        written = leader.written_bytes
+        # The fold already contains the batches that are still in flight.
+        written = leader.written_bytes + leader.sequencer.queued_bytes
         if fold.next_seq == self._saved_seq:
             return None
         leader.index.cut(fold)

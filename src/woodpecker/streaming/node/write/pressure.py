@@ -9,20 +9,23 @@ from woodpecker.streaming.node.leader import PchannelLeader
 
 SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # the age of the oldest unacknowledged batch
 SOFT_UNSAVED_BYTES, HARD_UNSAVED_BYTES = 256 << 20, 1 << 30
+# A log that fills a wide window writes about this many windows between two checkpoints. Its
+# successor reads them with as wide a window, so they add only seconds to a take-over.
+UNSAVED_WINDOWS = 8
 
 
 def loads_of(leader: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
     """Return the current value and the limits of each source of backpressure."""
     queue = leader.settings.queue_bytes
+    # The blocks of a wide window are no backlog.
+    queued = leader.sequencer.queued_bytes - leader.borrowed_bytes
     age_s = (leader.sequencer.oldest_unacked_us or 0) / 1e6
     return (
-        Load(
-            name="queue", value=leader.sequencer.queued_bytes, soft=queue * 0.75, hard=queue * 0.95
-        ),
+        Load(name="queue", value=queued, soft=queue * 0.75, hard=queue * 0.95),
         Load(name="oldest unacknowledged", value=age_s, soft=SOFT_AGE_S, hard=HARD_AGE_S),
         Load(
             name="uncheckpointed",
-            value=uncheckpointed_bytes,
+            value=uncheckpointed_bytes - UNSAVED_WINDOWS * leader.borrowed_bytes,
             soft=SOFT_UNSAVED_BYTES,
             hard=HARD_UNSAVED_BYTES,
         ),
