@@ -54,6 +54,18 @@ def _vcids(topics: Sequence[Topic]) -> dict[tuple[str, int], int]:
     return {(topic.name, one.index): one.vcid for topic in topics for one in topic.partitions}
 
 
+def _vcids_of(
+    wanted: Iterable[tuple[str, int]], topics: Sequence[Topic]
+) -> dict[tuple[str, int], int]:
+    """Return the vcids of those wanted partitions that exist, without visiting the others."""
+    partitions = {topic.name: topic.partitions for topic in topics}
+    return {
+        (name, index): partitions[name][index].vcid
+        for name, index in wanted
+        if 0 <= index < len(partitions.get(name, ()))
+    }
+
+
 # --------------------------------------------------------------------------------------- commits
 
 
@@ -63,7 +75,8 @@ async def commit(context: RequestContext, request: OffsetCommitRequest) -> Offse
     errors: dict[tuple[str, int], Error] = {}
     offsets: dict[int, Committed] = {}
     try:
-        known = _vcids(await context.topics.find([topic.name for topic in request.topics]))
+        topics = await context.topics.find([topic.name for topic in request.topics])
+        known = _vcids_of([(name, one.partition_index) for name, one in asked], topics)
         denied = {topic.name: topic_error(context, topic.name) for topic in request.topics}
         for name, one in asked:
             key = (name, one.partition_index)

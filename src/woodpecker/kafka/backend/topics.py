@@ -68,6 +68,10 @@ class ChannelTopics:
     def __init__(self, env: Environment) -> None:
         self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
         self._parts: dict[int, list[Channel]] = {}  # by vcid of partition 0
+        # Every commit of offsets finds its topic, so the partitions above 0 are described only
+        # once for each routing map.
+        self._described: dict[int, tuple[PartitionInfo, ...]] = {}
+        self._described_map = env.routing.map
 
     async def list(self) -> Sequence[Topic]:
         """Return all topics whose names are valid in Kafka, ordered by name. Raises: Refused."""
@@ -168,9 +172,19 @@ class ChannelTopics:
 
     def _topic(self, head: Channel, parts: Sequence[Channel]) -> Topic:
         settings = settings_of(head.attributes, head.retention_age_s)
-        partitions = (self._partition(at, one) for at, one in enumerate((head, *parts)))
+        partitions = (self._partition(0, head), *self._partitions_after(head, parts))
         active = frozenset(active_settings(head.attributes))
-        return Topic(name=head.name, partitions=tuple(partitions), settings=settings, active=active)
+        return Topic(name=head.name, partitions=partitions, settings=settings, active=active)
+
+    def _partitions_after(self, head: Channel, parts: Sequence[Channel]) -> Sequence[PartitionInfo]:
+        routes = self._env.routing.map
+        if routes is not self._described_map or len(self._described) >= MOST_REMEMBERED:
+            self._described, self._described_map = {}, routes
+        known = self._described.get(head.vcid, ())
+        if len(known) != len(parts):
+            known = tuple(self._partition(index, one) for index, one in enumerate(parts, 1))
+            self._described[head.vcid] = known
+        return known
 
     def _partition(self, index: int, channel: Channel) -> PartitionInfo:
         owner = self._env.routing.owner(channel.pchannel)
