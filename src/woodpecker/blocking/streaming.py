@@ -249,6 +249,16 @@ class Channel(Shown):
         return self._inner.partitions
 
     @property
+    def partition_number(self) -> int:
+        """3 for the partition ``orders:3``, and 0 for a whole channel."""
+        return self._inner.partition_number
+
+    @property
+    def own_log(self) -> bool:
+        """Whether each partition has a log to itself."""
+        return self._inner.own_log
+
+    @property
     def retention_age_s(self) -> int | None:
         """How long messages are kept; None means without limit."""
         return self._inner.retention_age_s

@@ -239,6 +239,7 @@ class Data:
     ``seqs``, ``indexes`` (empty: all 0): effective positions. ``low``: as ``Position.low``, of all of them.
     ``ephemeral``: never persisted, positions mean nothing. ``cost_bytes``: what it takes of the credit.
     ``packed``: the only payload is a record batch of Kafka, whose records are the messages: ``unpacking.spread``.
+    ``offset``: Kafka's offset of the first message, or -1. Offsets grow as ``seq + index`` does.
     """
 
     consumer: int
@@ -251,6 +252,7 @@ class Data:
     ephemeral: bool = False
     cost_bytes: int = 0
     packed: bool = False
+    offset: int = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

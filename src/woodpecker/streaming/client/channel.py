@@ -116,6 +116,16 @@ class Channel:
         """What it shares with other channels: an owner, and an order of ticks."""
         return self._info.pchannel
 
+    @property
+    def partition_number(self) -> int:
+        """3 for the partition ``orders:3``, and 0 for a whole channel."""
+        return int(self.name.rpartition(":")[2]) if self._info.topic else 0
+
+    @property
+    def own_log(self) -> bool:
+        """Whether each partition has a log to itself."""
+        return self._info.own_log
+
     def __repr__(self) -> str:
         return f"<Channel {self.name!r}, number {self.vcid} on {self.pchannel}>"
 

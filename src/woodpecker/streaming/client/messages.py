@@ -46,9 +46,10 @@ class Message:
     """
 
     _partition: int
+    _offset_shift: int | None  # the offset minus seq and index, which is the same for a whole frame
 
     __slots__ = (
-        "_index", "_low", "_partition", "_properties", "_seq", "_term",
+        "_index", "_low", "_offset_shift", "_partition", "_properties", "_seq", "_term",
         "is_ephemeral", "key", "payload", "tick", "type",
     )  # fmt: skip
 
@@ -104,6 +105,16 @@ class Message:
             return self._partition
         except AttributeError:  # mostly nobody sets it
             return 0
+
+    @property
+    def offset(self) -> int | None:
+        """The offset at which Kafka clients see it in its partition.
+
+        It is None for a message that was not received or is ephemeral, if the message was written
+        before its channel had offsets, or if the server is too old to tell.
+        """
+        shift: int | None = getattr(self, "_offset_shift", None)
+        return None if shift is None else shift + self._seq + self._index
 
     @property
     def size_bytes(self) -> int:
@@ -248,6 +259,9 @@ def from_data(data: Data) -> Iterator[Message]:
     columns = data.messages
     is_ephemeral, low, term = data.ephemeral, data.low, data.term
     new, count = Message.__new__, len(columns)  # what a node sent needs no second look
+    shift = None
+    if data.offset >= 0 and count:
+        shift = data.offset - data.seqs[0] - (data.indexes[0] if data.indexes else 0)
     for payload, key, type_, properties, tick, seq, index in zip(
         columns.payloads,
         columns.keys or repeat(None, count),
@@ -269,4 +283,5 @@ def from_data(data: Data) -> Iterator[Message]:
         message._index = index  # noqa: SLF001
         message._low = low  # noqa: SLF001
         message._term = term  # noqa: SLF001
+        message._offset_shift = shift  # noqa: SLF001
         yield message

@@ -51,7 +51,7 @@ class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
     transaction or a Kafka record batch, it has the position (seq, i), and all messages share
     ``tick``. A joined delivery is one message at (seq, 0). Its payload is all payloads in order,
     and it has the key, type and properties of the first. The first ``skip`` messages are below the
-    start and are not delivered.
+    start and are not delivered. Message i has Kafka's offset ``offset + i``, unless ``offset`` is -1.
     """
 
     pieces: tuple[Piece[Content], ...]
@@ -63,6 +63,7 @@ class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
     is_txn: bool = False
     is_joined: bool = False
     skip: int = 0
+    offset: int = -1
 
     def position(self, index: int) -> Position:
         """Return the position of the message at ``index``."""
@@ -172,6 +173,7 @@ class Assembly(Generic[Content]):
                 term=meta.column.term,
                 is_txn=True,
                 skip=meta.messages if seq < start.seq else start.index if seq == start.seq else 0,
+                offset=meta.column.offset,
             )
         )
 
@@ -225,6 +227,7 @@ class Assembly(Generic[Content]):
                 term=meta.column.term,
                 is_txn=True,
                 is_joined=data.join,
+                offset=meta.column.offset,
                 skip=count if seq < start.seq else start.index if seq == start.seq else 0,
             )
         )
@@ -257,6 +260,7 @@ def plain_delivery(meta: BatchMeta, content: Content | None, skip: int = 0) -> D
         low=meta.column.low,
         term=meta.column.term,
         skip=skip,
+        offset=meta.column.offset,
     )
 
 

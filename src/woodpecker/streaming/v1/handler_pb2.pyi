@@ -285,7 +285,7 @@ class Started(_message.Message):
     def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
 
 class Data(_message.Message):
-    __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed")
+    __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SEQS_FIELD_NUMBER: _ClassVar[int]
     TICKS_FIELD_NUMBER: _ClassVar[int]
@@ -296,6 +296,7 @@ class Data(_message.Message):
     EPHEMERAL_FIELD_NUMBER: _ClassVar[int]
     COST_BYTES_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     seqs: _containers.RepeatedScalarFieldContainer[int]
     ticks: _containers.RepeatedScalarFieldContainer[int]
@@ -306,7 +307,8 @@ class Data(_message.Message):
     ephemeral: bool
     cost_bytes: int
     packed: bool
-    def __init__(self, consumer: _Optional[int] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., low: _Optional[int] = ..., term: _Optional[int] = ..., ephemeral: bool = ..., cost_bytes: _Optional[int] = ..., packed: bool = ...) -> None: ...
+    offset: int
+    def __init__(self, consumer: _Optional[int] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., low: _Optional[int] = ..., term: _Optional[int] = ..., ephemeral: bool = ..., cost_bytes: _Optional[int] = ..., packed: bool = ..., offset: _Optional[int] = ...) -> None: ...
 
 class Progress(_message.Message):
     __slots__ = ("position", "tick", "proof_age_ms", "consumers")

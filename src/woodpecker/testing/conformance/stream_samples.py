@@ -130,6 +130,7 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
         low=5,
         term=3,
         cost_bytes=99,
+        offset=0,
     ),
     frames.Data(consumer=1, seqs=[-1, -1, -1], ticks=[13, 14, 15], messages=PLAIN, ephemeral=True),
     frames.Data(

@@ -33,6 +33,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
 
     Attributes:
         packed: the number of messages if they are packed in one Kafka record batch, otherwise 0.
+        offset: Kafka's offset of the first message, or -1 if it has none.
     """
 
     seqs: Sequence[int]
@@ -44,6 +45,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
     term: int
     ephemeral: bool = False
     packed: int = 0
+    offset: int = -1
 
     @property
     def count(self) -> int:
@@ -63,7 +65,15 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
             ephemeral=self.ephemeral,
             cost_bytes=self.cost_bytes,
             packed=bool(self.packed),
+            offset=self.offset,
         )
+
+    def offset_at(self, number: int) -> int:
+        """Return Kafka's offset of the message at this place in the columns, or -1."""
+        if self.offset < 0:
+            return -1
+        column = self.indexes or self.seqs
+        return self.offset + column[number] - column[0]
 
     def split(self, credit_bytes: int) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
         """Split into the messages that fit in ``credit_bytes`` and the rest."""
@@ -95,6 +105,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
                 ticks=self.ticks[a:b],
                 messages=_cut(self.messages, a, b),
                 cost_bytes=cost,
+                offset=self.offset_at(a),
             )
             for a, b, cost in (
                 (0, count, cost_bytes),
@@ -142,6 +153,7 @@ def outgoing_of(
         ticks=[whole.ticks[index] for index in chosen],
         messages=picked,
         cost_bytes=cost_of(picked),
+        offset=whole.offset_at(chosen[0]),
     )
 
 
@@ -159,6 +171,7 @@ def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
         low=delivery.low,
         term=delivery.term,
         packed=delivery.count,
+        offset=delivery.offset,
     )
 
 
@@ -200,6 +213,7 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
         cost_bytes=cost_bytes,
         low=delivery.low,
         term=delivery.term,
+        offset=delivery.offset,
     )
 
 
