@@ -45,7 +45,9 @@ def test_subscriptions_with_their_lag(cli, channel) -> None:
         True,
     )
     assert 0 < lag["seconds"] < 600
-    assert re.search(rb"audit +\d+\.\d +7 +7 B +[\d.]+ s", cli.ok("subscription", "list", channel))
+    assert re.search(
+        rb"audit +0 +\d+\.\d +7 +7 B +[\d.]+ s", cli.ok("subscription", "list", channel)
+    )
     assert b"messages: 7, 7 B, " in cli.ok("subscription", "describe", channel, "audit")
 
     assert cli.json("subscription", "reset", channel, "audit", "earliest")["cursor"] == "audit"

@@ -9,6 +9,8 @@ from woodpecker.client.cursor import list_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader import tail
+from woodpecker.core.file_rules import UNIT_BYTES, padded
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Claim, Loss, Manifest, Options, Segment
 
 
@@ -58,7 +60,7 @@ async def describe(env: Environment, name: str, log_id: str) -> Description:
         ended=manifest.ended,
         trim_point=manifest.trim_point,
         tail=tail_seq,
-        bytes=sum(segment.stored_bytes for segment in segments),
+        bytes=sum(map(occupied_bytes, segments)),
         segment_count=len(segments),
         unsealed_count=sum(segment.sealed is None for segment in segments),
         segments=manifest.segments,
@@ -72,6 +74,14 @@ async def describe(env: Environment, name: str, log_id: str) -> Description:
         losses=manifest.losses,
         created_at_ms=manifest.created_at_ms,
     )
+
+
+def occupied_bytes(segment: Segment) -> int:
+    """Return what a closed segment occupies. For a file that is not sealed, it is a lower bound."""
+    if segment.kind is Kind.FILE and segment.end is not None and segment.sealed is None:
+        # Each block of a file is padded to whole units, which the manifest does not record.
+        return max(padded(segment.bytes), (segment.end.block + 1) * UNIT_BYTES)
+    return segment.stored_bytes
 
 
 async def _listed(env: Environment, manifest: Manifest) -> tuple[Manifest, list[Segment]]:

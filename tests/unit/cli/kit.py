@@ -12,14 +12,16 @@ from woodpecker.cli.main import app
 
 
 class Cli:
-    """The command line on one store."""
+    """The command line on one store, or without ``--store``."""
 
-    def __init__(self, store: str) -> None:
+    def __init__(self, store: str | None) -> None:
         self.store = store
         self._runner = CliRunner()
 
     def __call__(self, *args: str) -> Result:
-        return self._runner.invoke(app, ["--store", self.store, *args])
+        return self._runner.invoke(
+            app, args if self.store is None else ["--store", self.store, *args]
+        )
 
     def ok(self, *args: str) -> bytes:
         """Its output; it must succeed and say nothing on stderr."""

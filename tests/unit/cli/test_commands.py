@@ -74,7 +74,7 @@ def test_jsonl_copies_a_log_with_headers_and_times(cli: Cli, tmp_path: Path) -> 
 def test_where_to_begin_and_end(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n1\n2\n3\n4\n", tmp_path)
-    cli.ok("cursor", "commit", "x", "done", "3")
+    cli.json("cursor", "commit", "x", "done", "3")
     for args, expected in [
         ((), b"01234"),
         (("--from", "2"), b"234"),
@@ -234,7 +234,7 @@ def test_trim_verify_collect_recover(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n1\n2\n", tmp_path)
     cli.append("x", b"3\n", tmp_path)
-    cli.ok("cursor", "commit", "x", "c", "2")
+    cli.json("cursor", "commit", "x", "c", "2")
     assert cli.json("log", "trim", "x", "--before", "3", "--dry-run")["trim_point"] == 3
     assert cli.json("log", "describe", "x")["trim_point"] == 0
     held = cli.json("log", "trim", "x", "--before", "4", "--hold")
@@ -266,8 +266,9 @@ def test_verify_finds_a_flipped_bit_and_says_where(cli: Cli, tmp_path: Path) -> 
 def test_cursors(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n1\n2\n", tmp_path)
-    assert cli.json("cursor", "commit", "x", "b", "2") == {"name": "b", "position": 2, "lag": 1}
-    cli.ok("cursor", "commit", "x", "a", "latest")
+    made = cli.json("cursor", "commit", "x", "b", "2")
+    assert made == {"name": "b", "position": 2, "lag": 1, "created": True}
+    cli.json("cursor", "commit", "x", "a", "latest")
     assert cli.json("cursor", "list", "x") == [
         {"name": "a", "position": 3, "lag": 0},
         {"name": "b", "position": 2, "lag": 1},

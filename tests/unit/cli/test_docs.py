@@ -10,7 +10,7 @@ PAGES = Path(__file__).parents[3] / "docs"
 
 
 def test_pages_are_listed_and_printed_as_they_are() -> None:
-    cli = Cli("memory://")
+    cli = Cli(None)
     rows = cli.json("docs")
     assert {row["page"] for row in rows} == {path.stem for path in PAGES.glob("*.md")}
     assert "Retention" in next(row for row in rows if row["page"] == "logs")["sections"]
@@ -19,4 +19,4 @@ def test_pages_are_listed_and_printed_as_they_are() -> None:
 
 
 def test_a_page_that_is_not_there_names_those_that_are() -> None:
-    assert "cluster" in Cli("memory://").fails(4, "docs", "nonsense")
+    assert "cluster" in Cli(None).fails(4, "docs", "nonsense")

@@ -69,7 +69,7 @@ def test_without_the_extra_its_name_is_told(tmp_path, args) -> None:
         (("coordinator", "serve", "--listen", "0.0.0.0:7300"), "--advertise"),
         (("coordinator", "serve", "--listen", "7300"), "HOST:PORT"),
         (("coordinator", "serve", "--beat-ms", "9000"), "a third of session_ttl_ms"),
-        (("consume", "x", "--follow", "--to", "5"), "leave out --to"),
+        (("consume", "x", "--follow", "--to", "tail"), "leave out --to"),
         (("channel", "create", "x", "--attribute", "y"), "KEY=TEXT"),
     ],
 )
@@ -193,7 +193,7 @@ def test_a_line_of_json_and_back(message) -> None:
 def test_an_ephemeral_message_has_no_place() -> None:
     message = Message(b"x")
     message.is_ephemeral = True
-    assert as_object(message) == {"ephemeral": True, "tick": -1, "payload": "x"}
+    assert as_object(message) == {"partition": 0, "ephemeral": True, "tick": -1, "payload": "x"}
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ def test_sizes_on_request(cli: Cli) -> None:
     assert [found[name]["entries"] for name in ("full", "none")] == [2, 0]
     assert found["full"]["bytes"] > 0
     assert found["full"]["entries_s"] == 2 / 60
-    assert b"full         2   146 B         0.0" in cli.ok("log", "list", "--sizes")
+    assert b"full 2 4.0 KiB 0.0" in b" ".join(cli.ok("log", "list", "--sizes").split())
 
 
 def test_debug_is_given_before_or_behind_the_command(cli: Cli) -> None:

@@ -63,8 +63,8 @@ def send(
 
     request = Broadcast(
         key=key,
-        targets=tuple(name for name in to.split(",") if name),
-        payload=payload.encode(),
+        targets=tuple(name for each in to.split(",") if (name := each.strip())),
+        payload=payload.encode(errors="surrogateescape"),
         type=type_,
         resources=tuple(resource or ()),
     )
@@ -115,6 +115,8 @@ def _ask(
     ctx: typer.Context, request: Request[BroadcastInfo], what: str, *, changes: bool = True
 ) -> None:
     session: Session = ctx.obj
+    if changes:
+        session.writable()
 
     async def work(admin: AdminClient) -> BroadcastInfo:
         return await admin.ask(request, what, changes=changes)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.channel.sizes import print_sizes
+from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.completion import channel_names
 from woodpecker.cli.common.output import print_facts, print_json, print_table
@@ -69,7 +70,8 @@ def create(
 ) -> None:
     """Create channels: one, or many at a time."""
     session: Session = ctx.obj
-    attributes = _attributes(attribute)
+    session.writable()
+    attributes = attributes_of(attribute)
     is_one = len(names) == 1 and names != ["-"]
     if names == ["-"]:
         names = lines_of_text(decode_text(sys.stdin.buffer.read(), "the list of names"))
@@ -83,6 +85,14 @@ def create(
             partitions=partitions,
             own_log=own_log,
         )
+        for channel in channels:
+            differs = {
+                "partitions": partitions not in (1, channel.partitions),
+                "retention_age_s": retention_age_s not in (None, channel.retention_age_s or 0),
+                "attribute": not attributes.items() <= channel.attributes.items(),
+                "own_log": own_log and not channel.own_log,
+            }
+            warn_of_existing(f"channel {channel.name}", differs if exist_ok else {})
         if session.is_json:
             facts = [{"name": c.name, "vcid": c.vcid, "pchannel": c.pchannel} for c in channels]
             print_json(facts[0] if is_one else facts)
@@ -97,16 +107,6 @@ def _place(channel: ClientChannel) -> str:
     if channel.partitions > 1:
         return f"with {channel.partitions} partitions"
     return f"number {channel.vcid} on {channel.pchannel}"
-
-
-def _attributes(given: list[str] | None) -> dict[str, str]:
-    found = {}
-    for text in given or ():
-        key, equals, value = text.partition("=")
-        if not key or not equals:
-            raise InvalidRequest(f"--attribute {text!r}: use KEY=TEXT")
-        found[key] = value
-    return found
 
 
 def list_channels(
@@ -231,7 +231,7 @@ def alter(
     """Change a channel. What is not given stays as it is."""
     session: Session = ctx.obj
     session.writable()
-    attributes = _attributes(attribute)
+    attributes = attributes_of(attribute)
     if partitions is None and retention_age_s is None and not attributes:
         raise InvalidRequest("nothing to change: give --partitions, --retention-age-s, --attribute")
 
@@ -277,6 +277,7 @@ def delete(
 ) -> None:
     """Delete a channel with all its messages and cursors."""
     session: Session = ctx.obj
+    session.writable()
     if not yes and sys.stdin.isatty():
         typer.confirm(f"delete channel {name} and all of its messages?", abort=True)
 

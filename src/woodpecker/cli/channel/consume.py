@@ -17,12 +17,8 @@ from woodpecker.errors import InvalidRequest
 if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient
 
-Start = Annotated[
-    str,
-    typer.Option(
-        "--from", metavar="X", help="earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
-    ),
-]
+STARTS = "earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
+Start = Annotated[str, typer.Option("--from", metavar="X", help=STARTS)]
 Type = Annotated[str | None, typer.Option("--type", metavar="T", help="only of this type")]
 Key = Annotated[str | None, typer.Option("--key", metavar="K", help="only with this key")]
 Property = Annotated[
@@ -41,7 +37,7 @@ Template = Annotated[
     typer.Option(
         "--template",
         metavar="TEXT",
-        help="a line for each, instead of --format: '%o %t %k %y %v': seq, time, key, type, payload",
+        help="a line for each, instead of --format: '%p %o %t %k %y %v': partition, seq, time, key, type, payload",
     ),
 ]
 
@@ -79,16 +75,17 @@ def consume(
         int | None, typer.Option(min=0, metavar="N", help="at most N messages")
     ] = None,
 ) -> None:
-    """Print the messages of a channel. With --follow, wait for new ones."""
+    """Print the messages of a channel. With --follow, wait for new ones, up to --to if it is given."""
     from woodpecker.cli.channel.message_output import Request, copy_out
 
     session: Session = ctx.obj
-    if follow and end is not None:
-        raise InvalidRequest("--follow never ends: leave it out, or leave out --to")
+    if follow and end in ("tail", "latest"):
+        raise InvalidRequest(f"--to {end} waits for nothing: leave out --follow, or leave out --to")
     request = Request(
         name=name,
         start=start,
-        end=None if follow else end or "tail",
+        end=end if follow else end or "tail",
+        follow=follow,
         type=type_,
         key=key,
         properties=properties or [],
@@ -107,7 +104,12 @@ def subscribe(
     ctx: typer.Context,
     name: ChannelName,
     cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")],
-    start: Start = "earliest",
+    start: Annotated[
+        str | None,
+        typer.Option(
+            "--from", metavar="X", help=f"for a new subscription: {STARTS} (default: earliest)"
+        ),
+    ] = None,
     ack: Annotated[
         Ack,
         typer.Option(
@@ -135,6 +137,7 @@ def subscribe(
         name=name,
         start=start,
         end=None,
+        follow=True,
         type=type_,
         key=key,
         properties=properties or [],

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from typing import BinaryIO
 
-from woodpecker.app.positions import end_of, start_of
+from woodpecker.app.positions import Place, end_of, start_of
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.templates import templated, time_bytes
+from woodpecker.cli.common.times import warn_of_early_end
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.values import ANYTHING, Where
+from woodpecker.streaming.client.messages import Message, Tick
+from woodpecker.streaming.client.places import parse_stop
+from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,8 +26,9 @@ class Request:
     """Specifies which messages to print and in which format."""
 
     name: str
-    start: str
+    start: str | None
     end: str | None
+    follow: bool
     type: str | None
     key: str | None
     properties: list[str]
@@ -31,11 +37,19 @@ class Request:
     template: str | None = None
 
     @property
-    def write(self) -> Callable[[Message], bytes]:
-        """What makes the output of one message. Raises: InvalidRequest: not a template."""
-        if self.template is None:
-            return SHAPES[self.shape]
-        return templated(self.template, FIELDS)
+    def begin(self) -> str | Place:
+        """The place given by ``--from``. Raises: InvalidRequest."""
+        return "earliest" if self.start is None else start_of(self.start)
+
+    def writer(self, channel: Channel) -> Callable[[Message], bytes]:
+        """Return what formats one message of the channel. Raises: InvalidRequest: a bad template."""
+        number = channel.partition_number
+        if self.template is not None:
+            fields = {"p": lambda message: b"%d" % (number or message.partition), **FIELDS}
+            return templated(self.template, fields)
+        if self.shape is Shape.JSONL:
+            return lambda message: line_of(message, number)
+        return SHAPES[self.shape]
 
     @property
     def where(self) -> Where | None:
@@ -48,23 +62,50 @@ class Request:
                 raise InvalidRequest("--property: use NAME=VALUE")
         return Where(
             type=self.type,
-            key=None if self.key is None else self.key.encode(),
-            properties=tuple((name.encode(), value.encode()) for name, _, value in pairs),
+            key=None if self.key is None else _as_typed(self.key),
+            properties=tuple((_as_typed(name), _as_typed(value)) for name, _, value in pairs),
         )
+
+
+def _as_typed(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
+async def _reachable(
+    client: StreamingClient, channel: Channel, request: Request
+) -> tuple[str | Place | None, int | None]:
+    """Return an end that needs no waiting, and a tick below which all printed messages must be."""
+    stop = end_of(request.end)
+    if request.follow or stop is None or isinstance(stop, str):
+        return stop, None
+    if isinstance(stop, datetime | Tick):
+        tick = parse_stop(stop).value
+        if tick <= client.environment.runtime.now_us():
+            return stop, None
+        warn_of_early_end(request.end)
+        # The server's clock may be ahead of this one, so the tail may lie beyond that time.
+        return "tail", tick
+    if channel.partitions == 1:
+        point = await channel.read_point()
+        if (stop if isinstance(stop, Position) else Position(stop)) > point:
+            warn_of_early_end(request.end, point.seq)
+            return point, None
+    return stop, None
 
 
 async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
-    start, stop = start_of(request.start), end_of(request.end)
-    write, left = request.write, request.limit
+    start, write, left = request.begin, request.writer(channel), request.limit
+    stop, below_tick = await _reachable(client, channel, request)
     if left == 0:
         return
     async with channel.consume_batches(start, end=stop, where=request.where or ANYTHING) as batches:
         async for found in batches:
-            batch = found if left is None else found[:left]
+            batch = found if below_tick is None else [one for one in found if one.tick < below_tick]
+            batch = batch if left is None else batch[:left]
             out.writelines(map(write, batch))
-            if stop is None:
+            if request.follow:
                 out.flush()
             if left is not None:
                 left -= len(batch)
@@ -78,7 +119,12 @@ async def copy_subscribed(
 ) -> None:
     """Write messages to ``out`` under a cursor; each is acknowledged when it is written."""
     channel = await client.open_channel(request.name)
-    start, write = start_of(request.start), request.write
+    start, write = request.begin, request.writer(channel)
+    if request.start and any(one.name == cursor for one in await channel.subscriptions()):
+        warn(
+            f"--from has no effect: subscription {cursor} exists and continues from its position; "
+            "`woodpecker subscription reset` moves it"
+        )
     subscription = channel.subscribe(cursor, start=start, where=request.where)
     count = 0
     async with subscription as messages:
@@ -103,6 +149,5 @@ FIELDS: dict[str, Callable[[Message], bytes]] = {
 SHAPES: dict[Shape, Callable[[Message], bytes]] = {
     Shape.LINES: lambda message: message.payload + b"\n",
     Shape.RAW: lambda message: message.payload,
-    Shape.JSONL: line_of,
     Shape.HEX: lambda message: message.payload.hex().encode() + b"\n",
 }

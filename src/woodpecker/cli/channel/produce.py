@@ -13,9 +13,10 @@ from woodpecker.cli.common.output import counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.sources import one_source
 from woodpecker.cli.common.stream_session import with_streaming
+from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.cli.channel.sender import Produced
+    from woodpecker.cli.channel.sender import Produced, Request
     from woodpecker.streaming.client.client import StreamingClient
 
 
@@ -49,8 +50,8 @@ def produce(
     key_from: Annotated[
         str | None,
         typer.Option(
-            metavar="MEMBER",
-            help="each line is a JSON object; this member of it is the key",
+            metavar="FIELD",
+            help="each line is a JSON object; this field of it is the key",
         ),
     ] = None,
     key: Annotated[str | None, typer.Option(metavar="K", help="key of all messages")] = None,
@@ -73,10 +74,11 @@ def produce(
 
     session: Session = ctx.obj
     session.writable()
+    _check_key_options(key, key_from, form)
     request = Request(
         name=name,
         source=one_source(file, message, "--message"),
-        key=key,
+        key=None if key is None else key.encode(errors="surrogateescape"),
         form=form,
         key_from=key_from,
         type=type_,
@@ -87,14 +89,29 @@ def produce(
     async def work(client: StreamingClient) -> Produced:
         return await send_input(client, request)
 
-    done = with_streaming(session, work)
+    _print(session, request, with_streaming(session, work))
+
+
+def _check_key_options(key: str | None, key_from: str | None, form: Form) -> None:
+    if key_from is not None and key is not None:
+        raise InvalidRequest("--key and --key-from both set the key: leave one of them out")
+    if key_from not in (None, "key") and form is Form.JSONL:
+        raise InvalidRequest(
+            "--key-from is for documents that are sent as they are, but with --format jsonl each line "
+            'gives its key as "key": leave one of them out'
+        )
+
+
+def _print(session: Session, request: Request, done: Produced) -> None:
     if session.is_json:
         print_json(done)
     elif done.first is None or done.last is None:
         print("nothing was sent: the input is empty")
-    elif transaction:
-        txn = f"txn {name} {done.producer} {done.epoch} {done.transaction}"
+    elif request.transaction:
+        txn = f"txn {request.name} {done.producer} {done.epoch} {done.transaction}"
         print(f"sent {counted(done.count, 'message')} at seq {done.first.seq}, together: {txn}")
+    elif done.partitions > 1:
+        print(f"sent {counted(done.count, 'message')} to a channel of {done.partitions} partitions")
     else:
         print(f"sent {counted(done.count, 'message')}, seq {done.first.seq} .. {done.last.seq}")
     sys.stdout.flush()

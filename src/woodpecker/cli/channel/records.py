@@ -1,6 +1,6 @@
 """Converts a channel's messages to and from lines of JSON (``--format jsonl``).
 
-    {"seq": 0, "index": 0, "tick": 1, "key": "k", "type": "t",
+    {"partition": 0, "offset": 0, "seq": 0, "index": 0, "tick": 1, "key": "k", "type": "t",
      "properties": [["name", "value"]], "payload": "text"}
 
 Bytes that are not UTF-8 appear as ``payload_base64``, ``key_base64`` or ``properties_base64``.
@@ -21,22 +21,22 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message, TickSignal
 
 _KEYS = {
-    "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
+    "partition", "offset", "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
     "properties_base64", "payload", "payload_base64",
 }  # fmt: skip
 _decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
-def as_object(message: Message | TickSignal) -> dict[str, Any]:
-    """A message or signal for JSON."""
+def as_object(message: Message | TickSignal, partition: int = 0) -> dict[str, Any]:
+    """A message or signal for JSON. ``partition`` is that of a channel opened as ``orders:3``."""
     if isinstance(message, TickSignal):
         return {"signal": message.tick}
-    found: dict[str, Any] = {}
+    found: dict[str, Any] = {"partition": partition or message.partition}
     if message.is_ephemeral:
         found["ephemeral"] = True
     else:
         position = message.position
-        found |= {"seq": position.seq, "index": position.index}
+        found |= {"offset": message.offset, "seq": position.seq, "index": position.index}
     found["tick"] = message.tick
     if message.type is not None:
         found["type"] = message.type
@@ -51,9 +51,9 @@ def as_object(message: Message | TickSignal) -> dict[str, Any]:
     return found
 
 
-def line_of(message: Message | TickSignal) -> bytes:
+def line_of(message: Message | TickSignal, partition: int = 0) -> bytes:
     """A message or signal as a line."""
-    return msgspec.json.encode(as_object(message)) + b"\n"
+    return msgspec.json.encode(as_object(message, partition)) + b"\n"
 
 
 def message_from_json(line: bytes, number: int) -> Message:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from woodpecker.cli.channel.produce import Form
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import Lines
-from woodpecker.cli.common.documents import Document, Documents
+from woodpecker.cli.common.documents import Document, Documents, documents_in
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.output import counted
 from woodpecker.cli.common.sources import Source
@@ -37,7 +37,7 @@ class Request:
     source: Source
     form: Form
     key_from: str | None
-    key: str | None
+    key: bytes | None
     type: str | None
     transaction: bool
     producer: str | None
@@ -65,6 +65,7 @@ class Produced:
     producer: str
     epoch: int
     transaction: int | None = None  # its number
+    partitions: int = 1  # with several, ``first`` and ``last`` may be in different ones
 
 
 async def send_input(client: StreamingClient, request: Request) -> Produced:
@@ -78,7 +79,7 @@ async def send_input(client: StreamingClient, request: Request) -> Produced:
         producer = await stack.enter_async_context(channel.producer(request.producer))
         if request.transaction:
             return await in_transaction(producer, feed, request)
-        sender = _Sender(producer)
+        sender = _Sender(producer, channel.partitions)
         try:
             async for messages in _messages(feed, request):
                 await sender.put(messages)
@@ -94,8 +95,9 @@ async def send_input(client: StreamingClient, request: Request) -> Produced:
 class _Sender:
     """Submits messages in order. The producer's queue limits how many are in flight."""
 
-    def __init__(self, producer: Producer) -> None:
+    def __init__(self, producer: Producer, partitions: int) -> None:
         self._producer = producer
+        self._partitions = partitions
         self._session = producer.session
         self._in_flight: deque[asyncio.Future[Position]] = deque()
         self._first: Position | None = None
@@ -131,6 +133,7 @@ class _Sender:
             last=_place(self._last),
             producer=self._session.producer,
             epoch=self._session.epoch,
+            partitions=self._partitions,
         )
 
     async def _submit(self, message: Message) -> None:
@@ -192,9 +195,14 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> 
 
 
 async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[Message]]:
+    is_plain = request.form is Form.LINES and request.key_from is None
     if feed is None:
-        yield [_plain(text, request) for text in request.source if isinstance(text, bytes)]
-    elif request.form is Form.LINES and request.key_from is None:
+        texts = [text for text in request.source if isinstance(text, bytes)]
+        if is_plain:
+            yield [_plain(text, request) for text in texts]
+        else:
+            yield [_message(found, request) for found in documents_in(texts)]
+    elif is_plain:
         lines = Lines()
         while chunk := await feed.read():
             yield [_plain(line, request) for line in lines.cut(chunk)]
@@ -231,4 +239,5 @@ def _place(position: Position | None) -> Place | None:
 def _so_far(done: Produced) -> str:
     if done.first is None or done.last is None:
         return "nothing was acknowledged"
-    return f"sent so far: {counted(done.count, 'message')}, seq {done.first.seq} .. {done.last.seq}"
+    seqs = f", seq {done.first.seq} .. {done.last.seq}" if done.partitions == 1 else ""
+    return f"sent so far: {counted(done.count, 'message')}{seqs}"

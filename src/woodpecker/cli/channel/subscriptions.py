@@ -12,6 +12,7 @@ from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
+from woodpecker.cli.common.times import amount
 from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
@@ -22,7 +23,12 @@ if TYPE_CHECKING:
 
 CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")]
 Counting = Annotated[
-    float, typer.Option(min=0, metavar="S", help="count what is before each for so long at most")
+    float,
+    typer.Option(
+        parser=amount("_s", 0, whole=False),
+        metavar="S",
+        help="count what is before each for so long at most",
+    ),
 ]
 COUNT_FOR_S = 5.0
 
@@ -52,9 +58,10 @@ def list_subscriptions(
     if session.is_json:
         print_json(found)
         return
-    head = ("subscription", "position", "messages", "size", "behind", "holder")
+    head = ("subscription", "partition", "position", "messages", "size", "behind", "holder")
     rows = [
-        (one["cursor"], _position(one), *_lag_texts(one["lag"]), one["holder"]) for one in found
+        (one["cursor"], one["partition"], _position(one), *_lag_texts(one["lag"]), one["holder"])
+        for one in found
     ]
     print_table(head, rows)
 
@@ -72,10 +79,11 @@ def describe(
         from woodpecker.errors import NotFound
 
         channel = await client.open_channel(name)
-        for state in await channel.subscriptions():
-            if state.name == cursor:
-                whole = await _facts(channel, state, count_for_s)
-                return {**whole, "lag": await channel.lag(cursor, count_for_s=count_for_s)}
+        states = [state for state in await channel.subscriptions() if state.name == cursor]
+        if states:
+            parts = await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states))
+            lag = await channel.lag(cursor, count_for_s=count_for_s)
+            return {**parts[0], "lag": lag, "partitions": parts}
         raise NotFound(
             f"channel {name!r} has no subscription {cursor!r}: see `woodpecker subscription list {name}`"
         )
@@ -91,7 +99,11 @@ def describe(
     print_facts(
         {
             "subscription": cursor,
-            "position": f"all below seq {found['seq']}.{found['index']} is acknowledged",
+            "position": "\n".join(
+                (f"partition {one['partition']}: " if len(found["partitions"]) > 1 else "")
+                + f"all below seq {_position(one)} is acknowledged"
+                for one in found["partitions"]
+            ),
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
             "holder": one_line(found["holder"]),
             "only": "\n".join(map(one_line, wanted)),
@@ -114,16 +126,19 @@ def reset(
     session: Session = ctx.obj
     session.writable()
 
-    async def work(client: StreamingClient) -> Position:
+    async def work(client: StreamingClient) -> tuple[Position, int]:
         from woodpecker.app.positions import start_of
 
         channel = await client.open_channel(name)
-        return await channel.reset_subscription(cursor, start_of(position, "POSITION"))
+        return await channel.reset_subscription(
+            cursor, start_of(position, "POSITION")
+        ), channel.partitions
 
-    place = with_streaming(session, work)
+    place, partitions = with_streaming(session, work)
+    others = f" in partition 0, and is reset in all {partitions}" if partitions > 1 else ""
     session.report(
         {"cursor": cursor, "seq": place.seq, "index": place.index},
-        f"subscription {cursor} goes on from seq {place.seq}.{place.index}",
+        f"subscription {cursor} goes on from seq {place.seq}.{place.index}{others}",
     )
 
 
@@ -149,7 +164,7 @@ async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float)
     where = state.where
     return {
         "cursor": state.name,
-        "partition": state.partition,
+        "partition": channel.partition_number or state.partition,
         "seq": state.position.seq,
         "index": state.position.index,
         "holder": state.holder,
@@ -166,8 +181,7 @@ async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float)
 
 
 def _position(facts: dict[str, Any]) -> str:
-    part = f"{facts['partition']}: " if facts["partition"] else ""
-    return f"{part}{facts['seq']}.{facts['index']}"
+    return f"{facts['seq']}.{facts['index']}"
 
 
 def _lag_texts(lag: Any) -> tuple[str, str, str]:  # noqa: ANN401  a Lag, or None

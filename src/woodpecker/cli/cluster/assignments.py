@@ -175,6 +175,7 @@ def add(
 
 def _do(ctx: typer.Context, request: Request[Any], what: str, said: str) -> None:
     session: Session = ctx.obj
+    session.writable()
 
     async def work(admin: AdminClient) -> None:
         await admin.ask(request, what, changes=True)

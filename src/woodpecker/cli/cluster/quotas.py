@@ -11,11 +11,12 @@ from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.plan import parse_size
-from woodpecker.errors import NotFound
+from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.streaming.core.access import Quota, Rules
 
+MOST_BYTES = 10**18
 Names = Annotated[
     str, typer.Argument(metavar="CHANNELS", help="a name; with * at the end all that begin so")
 ]
@@ -46,12 +47,22 @@ def set_quota(
     from woodpecker.streaming.core.access import Quota
 
     quota = Quota(
-        bytes_s=0 if rate is None else int(parse_size(rate, "--rate")),
-        bytes_kept=0 if kept is None else int(parse_size(kept, "--kept")),
+        bytes_s=_limit(rate, "--rate"),
+        bytes_kept=_limit(kept, "--kept"),
         channels=channels or 0,
         consumers=consumers or 0,
     )
     _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}")
+
+
+def _limit(text: str | None, flag: str) -> int:
+    """Return a limit in bytes, where 0 means none. Raises: InvalidRequest."""
+    if text is None:
+        return 0
+    size = parse_size(text, flag)
+    if not 1 <= size <= MOST_BYTES:
+        raise InvalidRequest(f"{flag} {text!r}: must be between 1 byte and 1,000,000 TB, as in 5MB")
+    return int(size)
 
 
 def remove(ctx: typer.Context, names: Names) -> None:

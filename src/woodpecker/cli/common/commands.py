@@ -11,17 +11,29 @@ A ``Group`` is a ``typer.Typer``. Its commands also accept the global options (`
 from __future__ import annotations
 
 import inspect
+import math
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import takewhile
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand
 
 from woodpecker.cli.common.exits import Debug
+from woodpecker.cli.common.output import warn
+from woodpecker.cli.common.unused_options import warn_of_unused
+from woodpecker.config.paths import PATHS
+from woodpecker.errors import InvalidRequest
 
 PANEL = "Options of every command"
 _BELOW_ZERO = re.compile(r"-\d")
+_NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a command line
+# Paths and the contents of messages may be any bytes. Everything else is text.
+_ANY_BYTES = {
+    "file", "--message", "--entry", "--payload", "--key", "--property", "--template",
+    *("--" + name.rpartition(".")[2].replace("_", "-") for name in PATHS),
+}  # fmt: skip
 
 Store = Annotated[
     str | None,
@@ -110,6 +122,8 @@ def with_globals(command: Callable[..., None]) -> Callable[..., None]:
         Debug.on = bool(given.pop("debug", False)) or Debug.on
         if any(value is not None for value in given.values()):
             ctx.obj = ctx.obj.with_flags(given)
+        _check_values(ctx, values)
+        warn_of_unused(ctx)
         if not takes_context:
             del values["ctx"]
         command(**values)
@@ -123,6 +137,21 @@ def with_globals(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
+def _check_values(ctx: typer.Context, values: Mapping[str, object]) -> None:
+    """Refuse values that pass every parser and would fail deep inside. Raises: InvalidRequest."""
+    for parameter in ctx.command.params:
+        name, given = parameter.opts[0], values.get(parameter.name or "")
+        for value in given if isinstance(given, list | tuple) else [given]:
+            if isinstance(value, float) and math.isnan(value):
+                raise InvalidRequest(f"{name} {value}: must be a number")
+            if isinstance(value, str) and name not in _ANY_BYTES and _NOT_UTF8.search(value):
+                shown = name if name.startswith("-") else parameter.metavar or name.upper()
+                raise InvalidRequest(
+                    f"{shown} {value.encode(errors='surrogateescape')!r} is not UTF-8: check the "
+                    "encoding of your terminal or script"
+                )
+
+
 class Command(TyperCommand):
     """A command that parses ``-1`` and ``-5m`` as arguments instead of as unknown options."""
 
@@ -134,7 +163,22 @@ class Command(TyperCommand):
             if parameter.param_type_name == "option" and not getattr(parameter, "is_flag", False)
             for name in parameter.opts
         }
+        if not ctx.resilient_parsing:
+            self._warn_of_repeats(args, with_value)
         return super().parse_args(ctx, arguments_last(args, with_value))
+
+    def _warn_of_repeats(self, args: Sequence[str], with_value: set[str]) -> None:
+        """The parser silently keeps the last value of an option that takes only one."""
+        pairs: list[tuple[str, str]] = []
+        words = iter(args)
+        for word in takewhile(lambda each: each != "--", words):
+            name, equals, value = word.partition("=")
+            if name in with_value:
+                pairs.append((name, value if equals else next(words, "")))
+        for parameter in self.params:
+            values = {value for name, value in pairs if name in parameter.opts}
+            if len(values) > 1 and not parameter.multiple:
+                warn(f"{parameter.opts[0]} is given more than once: only its last value is used")
 
 
 def arguments_last(args: Sequence[str], with_value: set[str]) -> list[str]:

@@ -8,13 +8,14 @@
 
 from __future__ import annotations
 
-import sys
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Sequence
 from typing import Protocol
 
-from woodpecker.cli.common.documents import Document, Documents
+from woodpecker.cli.common.documents import Document, Documents, documents_in
 from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.cli.common.formats import Format
+from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.times import meant_unit
 from woodpecker.client.entry import Entry
 from woodpecker.core.ids import MAX_PAYLOAD_BYTES
@@ -47,6 +48,18 @@ def make_cutter(form: Format, entry_bytes: int) -> Cutter:
             return JsonLines()
 
 
+def cut_texts(texts: Sequence[bytes], form: Format, entry_bytes: int) -> Entries:
+    """Turn texts from the command line into entries. Raises: InvalidRequest."""
+    match form:
+        case Format.RAW:
+            starts = ((text, range(0, len(text) or 1, entry_bytes)) for text in texts)
+            return [text[at : at + entry_bytes] for text, each in starts for at in each]
+        case Format.LINES:
+            return texts
+        case Format.JSONL:
+            return JsonLines().entries(documents_in(texts))
+
+
 class Lines:
     """Splits input at newlines. Carriage returns and all other bytes stay in the payload."""
 
@@ -56,6 +69,8 @@ class Lines:
         self._count = 0
 
     def cut(self, chunk: bytes) -> list[bytes]:
+        if not self._count and not self._open:
+            _warn_of_mark(chunk)
         if b"\n" not in chunk:
             self._keep(chunk)
             return []
@@ -85,6 +100,16 @@ class Lines:
             self._open.append(part)
 
 
+def _warn_of_mark(start: bytes) -> None:
+    if start.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) and start[2:4].count(0) == 1:
+        warn(
+            "the input looks like UTF-16, but lines are split and stored as bytes: convert it with "
+            "`iconv -f UTF-16 -t UTF-8`"
+        )
+    elif start.startswith(BOM_UTF8):
+        warn("the input begins with a byte-order mark, which is stored as part of the first line")
+
+
 class JsonLines:
     """Makes one entry of each JSON document, given one per line or in an array."""
 
@@ -93,19 +118,22 @@ class JsonLines:
         self._has_warned = False
 
     def cut(self, chunk: bytes) -> list[Entry]:
-        return [self._entry(found) for found in self._documents.cut(chunk)]
+        return self.entries(self._documents.cut(chunk))
 
     def rest(self) -> list[Entry]:
-        return [self._entry(found) for found in self._documents.rest()]
+        return self.entries(self._documents.rest())
+
+    def entries(self, documents: Sequence[Document]) -> list[Entry]:
+        """Convert documents that are already split."""
+        return [self._entry(found) for found in documents]
 
     def _entry(self, found: Document) -> Entry:
         entry = entry_from_json(*found)
         if not self._has_warned and (unit := meant_unit(entry.timestamp_us)):
             self._has_warned = True
-            print(
-                f"woodpecker: line {found.line}: timestamp_us counts microseconds, and {entry.timestamp_us} "
-                f"looks like {unit}: it was read as a time in 1970",
-                file=sys.stderr,
+            warn(
+                f"line {found.line}: timestamp_us counts microseconds, and {entry.timestamp_us} "
+                f"looks like {unit}: it was read as a time in 1970"
             )
         return entry
 

@@ -129,6 +129,15 @@ class Documents:
         ]
 
 
+def documents_in(texts: Iterable[bytes]) -> list[Document]:
+    """Split texts from the command line. Each counts as one line. Raises: InvalidRequest."""
+    found = []
+    for number, text in enumerate(texts, 1):
+        documents = Documents()
+        found += [Document(each.data, number) for each in documents.cut(text) + documents.rest()]
+    return found
+
+
 class _Brackets:
     """Finds the end of each object by its brackets. Objects in an array are separate documents."""
 

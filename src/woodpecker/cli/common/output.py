@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
 from woodpecker.cli.common.tables import table_lines
-from woodpecker.core.text import visible
+from woodpecker.core.text import one_line, visible
 
 
 def print_json(value: object) -> None:
@@ -16,6 +16,11 @@ def print_json(value: object) -> None:
     import msgspec
 
     sys.stdout.write(msgspec.json.encode(value).decode() + "\n")
+
+
+def warn(text: str) -> None:
+    """Print a line on stderr about something that does not stop the command."""
+    print(f"woodpecker: {one_line(text)}", file=sys.stderr)
 
 
 def print_table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:

@@ -130,16 +130,14 @@ class Session:
         work: Callable[[Log], Awaitable[T]],
         *,
         reads: bool = False,
-        background: bool = False,
-        for_channels: str = "channel describe",
     ) -> T:
-        """Run ``work`` with an existing log; ``for_channels``: see ``opening.open_log``."""
+        """Run ``work`` with an existing log."""
         from woodpecker.cli.common.opening import open_log
 
         async def main(client: Client) -> T:
-            return await work(await open_log(client, name, for_channels))
+            return await work(await open_log(client, name))
 
-        return self.with_client(main, reads=reads, background=background)
+        return self.with_client(main, reads=reads)
 
 
 def run(work: Awaitable[T]) -> T:

@@ -26,7 +26,7 @@ def templated(text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable
     parts: list[bytes | Callable[[T], bytes]] = []
     end = 0
     for found in _PART.finditer(text):
-        parts.append(text[end : found.start()].encode())
+        parts.append(text[end : found.start()].encode(errors="surrogateescape"))
         end = found.end()
         letter, escape = found.groups()
         if escape is not None:
@@ -38,7 +38,7 @@ def templated(text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable
         else:
             known = ", ".join(f"%{one}" for one in fields)
             raise InvalidRequest(f"--template: %{letter} means nothing here; there are {known}, %%")
-    parts.append(text[end:].encode() + b"\n")
+    parts.append(text[end:].encode(errors="surrogateescape") + b"\n")
     return lambda one: b"".join(part if isinstance(part, bytes) else part(one) for part in parts)
 
 

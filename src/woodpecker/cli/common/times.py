@@ -1,20 +1,55 @@
-"""Interprets the durations and timestamps that are given in options and input files."""
+"""Interprets the sizes, durations and timestamps that are given in options and input files."""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable
+
 import typer
 
-from woodpecker.core.amounts import whole_number
+from woodpecker.cli.common.output import warn
+from woodpecker.core.amounts import amount_of, other_forms, whole_number
 
 CENTURY_S = 978_307_200, 4_102_444_800  # 2001 to 2100
 
 
-def whole_seconds(text: str) -> int:
-    """Of an option: ``604800`` or ``7d``. Raises: typer.BadParameter."""
-    seconds = whole_number("_s", text)
-    if seconds is None:
-        raise typer.BadParameter(f"{text!r} is no number of seconds: use 604800 or 7d")
-    return seconds
+def amount(
+    name: str, low: float, high: float = math.inf, *, whole: bool = True
+) -> Callable[[str], float]:
+    """Return the parser of an option whose ``name`` ends in its unit. It takes ``7d`` and ``1MiB`` too."""
+
+    def parse(given: str | float) -> float:
+        text = str(given)
+        number = whole_number(name, text) if whole else _fraction(name, text)
+        if number is None:
+            kind = "a whole number" if whole else "a number"
+            raise typer.BadParameter(f"{text!r}: must be {kind}{other_forms(name)}")
+        if not low <= number <= high:
+            bounds = f"at least {low}" if high == math.inf else f"within {low} .. {high}"
+            raise typer.BadParameter(f"{text!r}: must be {bounds}")
+        return number
+
+    return parse
+
+
+def _fraction(name: str, text: str) -> float | None:
+    try:
+        return float(text)
+    except ValueError:
+        found = amount_of(name, text)
+        return None if found is None else float(found)
+
+
+# The commands that take these check the bounds themselves.
+whole_seconds, whole_milliseconds = amount("_s", -math.inf), amount("_ms", -math.inf)
+
+
+def warn_of_early_end(text: str | None, next_seq: int | None = None) -> None:
+    """Explain that ``--to`` is in the future or, if ``next_seq`` is given, beyond that seq."""
+    where = "in the future" if next_seq is None else f"a seq beyond the end, which is {next_seq}"
+    is_like_time = next_seq is not None and len(text or "") >= len("20260131")
+    hint = "; write a time as 2026-01-31" if is_like_time else ""
+    warn(f"--to {text} is {where}: printing what exists now (--follow waits for the rest){hint}")
 
 
 def meant_unit(time_us: int) -> str | None:

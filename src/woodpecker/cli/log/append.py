@@ -11,11 +11,12 @@ from woodpecker.cli.common.formats import Format
 from woodpecker.cli.common.output import counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.sources import one_source
+from woodpecker.cli.common.times import amount
 from woodpecker.cli.log.logs import Name
 
 if TYPE_CHECKING:
     from woodpecker.cli.log.appender import Appended
-    from woodpecker.client.log import Log
+    from woodpecker.client.client import Client
 
 
 Texts = Annotated[
@@ -42,7 +43,11 @@ def append(
     ] = Format.LINES,
     entry_bytes: Annotated[
         int,
-        typer.Option(min=1, max=64 << 20, metavar="N", help="size of an entry with --format raw"),
+        typer.Option(
+            parser=amount("_bytes", 1, 64 << 20),
+            metavar="SIZE",
+            help="size of an entry with --format raw",
+        ),
     ] = 1 << 20,
     producer: Annotated[
         str | None,
@@ -72,10 +77,13 @@ def append(
         only_if_idle=if_idle,
     )
 
-    async def work(log: Log) -> Appended:
-        return await append_input(log, request)
+    async def work(client: Client) -> Appended:
+        return await append_input(client, request)
 
-    done = session.with_log(name, work, background=True, for_channels="produce")
+    _print(session, name, session.with_client(work, background=True))
+
+
+def _print(session: Session, name: str, done: Appended) -> None:
     if session.is_json:
         print_json(done)
     elif done.count:

@@ -9,13 +9,15 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
-from woodpecker.cli.common.cutting import Entries, make_cutter
+from woodpecker.cli.common.cutting import Entries, cut_texts, make_cutter
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import Format
-from woodpecker.cli.common.output import counted
+from woodpecker.cli.common.opening import open_log
+from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.sources import Source
-from woodpecker.client.log import Log
+from woodpecker.cli.log.timestamps import ChangedTimestamps
+from woodpecker.client.client import Client
 from woodpecker.client.queue import MAX_BATCH_ENTRIES
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.register import KEPT_RESULTS
@@ -49,6 +51,7 @@ class Appended:
     next_seq: int
     skipped_batches: int
     fenced: bool = False  # whoever had the log open, alive or not
+    changed_timestamps: int = 0
 
 
 class Appender:
@@ -58,7 +61,10 @@ class Appender:
     them, so that a changed input is detected.
     """
 
-    def __init__(self, writer: LogWriter, *, by_session: bool) -> None:
+    def __init__(
+        self, writer: LogWriter, *, by_session: bool, timestamps: ChangedTimestamps | None = None
+    ) -> None:
+        self._timestamps = timestamps
         self._writer = writer
         self._runtime = SystemRuntime()
         self._next_sequence = 0
@@ -82,6 +88,9 @@ class Appender:
                 self._skipped += 1
                 if sequence < self._known - KEPT_RESULTS:
                     return
+        is_repeat = sequence is not None and sequence < (self._known or 0)
+        if self._timestamps is not None and not is_repeat:
+            self._timestamps.follow(entries)
         while len(self._in_flight) >= IN_FLIGHT:
             await self._settle_one()
         work = self._append(entries, sequence)
@@ -131,14 +140,18 @@ class Appender:
         )
 
 
-async def append_input(log: Log, request: Request) -> Appended:
+async def append_input(client: Client, request: Request) -> Appended:
     """Append the whole input. Raises: what makes it fail, with what was written before in the text."""
     chunk_bytes = CHUNK_BYTES if request.producer is None else SESSION_CHUNK_BYTES
+    env, log = client.environment, await open_log(client, request.name, "produce")
     async with AsyncExitStack() as stack:
         feed = None
+        typed: Entries = ()
         if isinstance(request.source, str):
             feed = Feed(request.source, chunk_bytes, exact=request.producer is not None)
             stack.callback(feed.close)
+        else:
+            typed = cut_texts(request.source, request.form, request.entry_bytes)
         is_open = await log.is_open()
         if is_open and request.only_if_idle:
             raise Conflict(
@@ -146,13 +159,21 @@ async def append_input(log: Log, request: Request) -> Appended:
                 "nothing was appended; leave out --if-idle to take the log over"
             )
         writer = await stack.enter_async_context(await log.open_writer(producer=request.producer))
-        appender = Appender(writer, by_session=request.producer is not None)
+        timestamps = None
+        if request.form is Format.JSONL:
+            manifest = await env.catalog.read(log.name, log_id=log.log_id)
+            policy = manifest.options.timestamps
+            timestamps = ChangedTimestamps(policy, manifest.timestamp_us, env.runtime.now_us)
+        appender = Appender(writer, by_session=request.producer is not None, timestamps=timestamps)
         if feed is None:
-            await appender.put([text for text in request.source if isinstance(text, bytes)])
+            await appender.put(typed)
             done = await appender.finish()
         else:
             with Progress(feed.size_bytes, sys.stderr) as progress:
                 done = await _pass_on(feed, request, appender, progress)
+        if timestamps is not None and timestamps.count:
+            warn(timestamps.explain())
+            done = replace(done, changed_timestamps=timestamps.count)
         return replace(done, fenced=is_open)
 
 

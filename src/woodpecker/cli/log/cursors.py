@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.common.commands import Group
-from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 from woodpecker.core.service_logs import check_free
+from woodpecker.errors import NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
@@ -73,10 +74,18 @@ def commit(
         check_past(position, "POSITION", client.environment.runtime.now_us())
         position_seq = await seq_of(client, log, position, "POSITION")
         await _check_free(client, name)
-        opened = await log.cursor(cursor, start=position_seq)
+        try:
+            opened, is_new = await _find(client, log, cursor), False
+        except NotFound:
+            opened, is_new = await log.cursor(cursor, start=position_seq), True
         if opened.position != position_seq:
             await opened.commit(position_seq)
+        if session.is_json:
+            print_json({**_facts(opened, await log.tail()), "created": is_new})
+            return
         _print(session, opened, await log.tail())
+        if is_new:
+            warn(f"cursor {cursor} is new; `woodpecker cursor list {name}` shows the others")
 
     session.with_client(work)
 

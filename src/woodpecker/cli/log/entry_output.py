@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from typing import BinaryIO
 
 from woodpecker.cli.common.cutting import NO_EOL
@@ -11,10 +12,12 @@ from woodpecker.cli.common.entry_records import lines_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.templates import templated, time_bytes
+from woodpecker.cli.common.times import warn_of_early_end
 from woodpecker.cli.log.positions import end_of, start_of
 from woodpecker.client.batch import Batch
 from woodpecker.client.client import Client
 from woodpecker.client.entry import Entry
+from woodpecker.client.log import Log
 from woodpecker.segments.prefetch import closing
 
 
@@ -35,7 +38,10 @@ async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Log.read_batches``; BrokenPipeError."""
     log = await open_log(client, request.name, "consume")
     start = await start_of(client.environment, log, request.start)
-    batches = log.read_batches(start, end_of(request.end), follow=request.follow)
+    end = end_of(request.end)
+    if not request.follow:
+        await _warn_if_beyond(client, log, end, request)
+    batches = log.read_batches(start, end, follow=request.follow)
     left = request.limit
     write = SHAPES[request.shape] if request.template is None else _by(request.template)
     async with closing(batches):
@@ -51,6 +57,13 @@ async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
                 if left == 0:
                     break
     out.flush()
+
+
+async def _warn_if_beyond(client: Client, log: Log, end: object, request: Request) -> None:
+    if isinstance(end, int) and end > (tail := await log.tail()):
+        warn_of_early_end(request.end, tail)
+    elif isinstance(end, datetime) and end.timestamp() * 1e6 > client.environment.runtime.now_us():
+        warn_of_early_end(request.end)
 
 
 def _by(template: str) -> Callable[[Batch, BinaryIO], None]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.completion import log_names
 from woodpecker.cli.common.output import (
     bytes_text,
@@ -19,9 +20,13 @@ from woodpecker.cli.common.output import (
     print_json,
     print_table,
     time_text,
+    warn,
 )
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.options import with_log_options
+from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Options
+from woodpecker.core.options import make_options
 from woodpecker.core.service_logs import may_be_used, service_of
 from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound
@@ -34,6 +39,9 @@ if TYPE_CHECKING:
 
 DESCRIBED_AT_ONCE = 16
 RATE_OVER_S = 60
+ONLY_IN_MODE = {"max_cost_per_month": Kind.OBJECT} | dict.fromkeys(
+    ("replicas", "placement", "affinity", "placement_zones", "placement_groups"), Kind.QUORUM
+)
 
 Name = Annotated[
     str, typer.Argument(metavar="NAME", help="name of the log", autocompletion=log_names)
@@ -65,18 +73,33 @@ def create(
 ) -> None:
     """Create a log."""
     session: Session = ctx.obj
-    wanted = {**session.config.log_options(), **options}
+    wanted, attributes = {**session.config.log_options(), **options}, attributes_of(attribute)
 
     async def work(client: Client) -> None:
-        log = await client.create_log(
-            name, exist_ok=exist_ok, attributes=_attributes(attribute), **wanted
-        )
+        log = await client.create_log(name, exist_ok=exist_ok, attributes=attributes, **wanted)
+        if options or attributes:
+            found = await client.environment.catalog.read(name)
+            asked = make_options(Options(mode=found.options.mode), wanted)
+            differs = {one: getattr(asked, one) != getattr(found.options, one) for one in options}
+            differs["attribute"] = not attributes.items() <= dict(found.attributes).items()
+            warn_of_existing(f"log {name}", differs)
+            _warn_of_other_modes(options, found.options)
         session.report(
             {"name": log.name, "log_id": log.log_id},
             f"log {log.name} is there, in {client.environment.url}",
         )
 
     session.with_client(work, creates=True)
+
+
+def _warn_of_other_modes(given: Iterable[str], options: Options) -> None:
+    for name in given:
+        mode = ONLY_IN_MODE.get(name, options.mode)
+        if mode != options.mode:
+            warn(
+                f"--{name.replace('_', '-')} is stored, but has no effect while the log's mode is "
+                f"{options.mode}: it applies to mode {mode}"
+            )
 
 
 def list_logs(
@@ -147,12 +170,18 @@ def _print_sizes(
         return
     rows = [
         (
-            one.name, one.tail - one.trim_point, bytes_text(one.bytes), f"{rate:.1f}",
+            one.name, one.tail - one.trim_point, _size_text(one), f"{rate:.1f}",
             services.get(one.name),
         )
         for one, rate in found
     ]  # fmt: skip
     print_table(("log", "entries", "size", "entries/s", "in use by"), rows)
+
+
+def _size_text(found: Description) -> str:
+    """The size of an open segment is not recorded, so it is missing from the sum."""
+    is_open = any(segment.end is None for segment in found.segments)
+    return f"{'over ' if is_open else ''}{bytes_text(found.bytes)}"
 
 
 async def _services(client: Client, names: Iterable[str]) -> dict[str, str]:
@@ -181,6 +210,8 @@ def describe(ctx: typer.Context, name: Name) -> None:
 
 
 def _print_description(found: Description) -> None:
+    from woodpecker.client.describe import occupied_bytes
+
     options = found.options
     print_facts(
         {
@@ -189,7 +220,7 @@ def _print_description(found: Description) -> None:
             "state": "ended" if found.ended else "open",
             "entries": f"{found.trim_point} .. {found.tail} (exclusive)",
             "writer epoch": found.epoch,
-            "stored": f"{bytes_text(found.bytes)} in {counted(found.segment_count, 'segment')}, "
+            "stored": f"{_size_text(found)} in {counted(found.segment_count, 'segment')}, "
             f"{found.unsealed_count} of them not sealed yet",
             "storages": "\n".join(found.storages),
             "attributes": "\n".join(one_line(f"{k}={v}") for k, v in found.attributes.items()),
@@ -214,7 +245,7 @@ def _print_description(found: Description) -> None:
             ("segment", "kind", "state", "first seq", "end seq", "size", "opened"),
             [
                 (s.id, _kind_text(s), s.state, s.base_seq, s.end.seq if s.end else None,
-                 bytes_text(s.stored_bytes) if s.end else None, time_text(s.opened_at_ms))
+                 bytes_text(occupied_bytes(s)) if s.end else None, time_text(s.opened_at_ms))
                 for s in found.segments
             ],
         )  # fmt: skip
@@ -246,9 +277,11 @@ def alter(
     async def work(log: Log) -> None:
         await log.alter(
             storage=storage,
-            attributes=None if attribute is None else _attributes(attribute),
+            attributes=None if attribute is None else attributes_of(attribute),
             **options,
         )
+        if ONLY_IN_MODE.keys() & options.keys():
+            _warn_of_other_modes(options, (await log.describe()).options)
         if session.is_json:
             print_json((await log.describe()).options)
         else:
@@ -292,13 +325,3 @@ def delete(
 
     session.with_client(work)
     session.report({"name": name, "deleted": True}, f"log {name} is deleted")
-
-
-def _attributes(pairs: list[str] | None) -> dict[str, str]:
-    found = {}
-    for pair in pairs or []:
-        key, equals, text = pair.partition("=")
-        if not equals or not key:
-            raise InvalidRequest(f"--attribute {pair!r}: use KEY=TEXT")
-        found[key] = text
-    return found

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.prices import GetPrice, PutPrice
 from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.times import amount, whole_milliseconds
 from woodpecker.core.amounts import bytes_in
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.options import BOUNDS
@@ -28,13 +29,20 @@ def parse_size(text: str, flag: str) -> float:
     return size
 
 
+def _milliseconds(low: float, text: str) -> Any:  # noqa: ANN401  typer's option
+    return typer.Option(parser=amount("_ms", low, 3_600_000, whole=False), metavar="MS", help=text)
+
+
 def plan(
     ctx: typer.Context,
     rate: Annotated[str, typer.Option(metavar="SIZE/s", help="payload a second: 20MB/s")],
     entry: Annotated[str, typer.Option(metavar="SIZE", help="of an entry")] = "1KiB",
     days: Annotated[float, typer.Option(min=0, help="that entries are kept")] = 7.0,
     linger_ms: Annotated[
-        list[int] | None, typer.Option(metavar="N", help="mode object: wait for fuller blocks")
+        list[int] | None,
+        typer.Option(
+            parser=whole_milliseconds, metavar="N", help="mode object: wait for fuller blocks"
+        ),
     ] = None,
     max_cost_per_month: Annotated[
         list[int] | None, typer.Option(metavar="N", help="mode object: dollars for PUTs of blocks")
@@ -53,12 +61,12 @@ def plan(
     transfer_price: Annotated[
         float, typer.Option(min=0, help="dollars for a GiB between zones")
     ] = PRICES.transfer,
-    put_ms: Annotated[float, typer.Option(min=0.01, help="a small PUT takes")] = SPEEDS.put_ms,
+    put_ms: Annotated[float, _milliseconds(0.01, "a small PUT takes")] = SPEEDS.put_ms,
     put_p99_ms: Annotated[
-        float, typer.Option(min=0.01, help="one PUT in a hundred takes")
+        float, _milliseconds(0.01, "one PUT in a hundred takes")
     ] = SPEEDS.put_p99_ms,
-    sync_ms: Annotated[float, typer.Option(min=0.001, help="a disk syncs in")] = SPEEDS.sync_ms,
-    rtt_ms: Annotated[float, typer.Option(min=0, help="to a node and back")] = SPEEDS.rtt_ms,
+    sync_ms: Annotated[float, _milliseconds(0.001, "a disk syncs in")] = SPEEDS.sync_ms,
+    rtt_ms: Annotated[float, _milliseconds(0, "to a node and back")] = SPEEDS.rtt_ms,
 ) -> None:
     """Estimate latency and monthly cost of a log in each mode. Measures nothing."""
     _check("linger_ms", linger_ms)

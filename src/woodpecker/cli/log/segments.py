@@ -53,7 +53,7 @@ def list_segments(ctx: typer.Context, name: Name) -> None:
         ("segment", "kind", "state", "epoch", "first seq", "end seq", "size", "opened", "where"),
         [
             (s["id"], s["kind"], s["state"], s["epoch"], s["base_seq"], s["end_seq"],
-             None if s["bytes"] is None else bytes_text(s["bytes"]), time_text(s["opened_at_ms"]),
+             None if s["bytes"] is None else bytes_text(s["stored_bytes"]), time_text(s["opened_at_ms"]),
              s["sealed"] or s["where"])
             for s in found
         ],
@@ -152,6 +152,8 @@ async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, S
 
 
 def _facts(manifest: Manifest, segment: Segment) -> dict[str, Any]:
+    from woodpecker.client.describe import occupied_bytes
+
     members = segment.ensemble.members if segment.ensemble else ()
     return {
         "id": segment.id,
@@ -163,6 +165,7 @@ def _facts(manifest: Manifest, segment: Segment) -> dict[str, Any]:
         "end_block": segment.end.block if segment.end else None,
         "digest": segment.end.digest if segment.end else None,
         "bytes": segment.bytes if segment.end else None,
+        "stored_bytes": occupied_bytes(segment) if segment.end else None,
         "opened_at_ms": segment.opened_at_ms,
         "closed_at_ms": segment.closed_at_ms,
         "storage": manifest.storages[segment.storage],
