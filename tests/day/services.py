@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
 import signal
+from functools import partial
 
 from tests.day.clients.base import TIMEOUT_S
 from tests.day.topics import TOPIC
 
+from woodpecker.host.direct_http import open_directly
 from woodpecker.testing.servers.member import WOODPECKER, MemberNode
 from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
@@ -53,8 +56,10 @@ class Service:
 
 
 class Standalone(Service):
+    free_port = staticmethod(free_port)
+
     def __init__(self, directory, location, flags):
-        channels, kafka, http = (f"127.0.0.1:{free_port()}" for _ in range(3))
+        channels, kafka, http = (f"127.0.0.1:{self.free_port()}" for _ in range(3))
         ports = ("--port", channels.rpartition(":")[2], "--kafka", kafka, "--http", http)
         server = ServerProcess(
             [*WOODPECKER, "up", *location.flags, *ports],
@@ -63,6 +68,20 @@ class Standalone(Service):
         )
         server.channels, server.kafka, server.http = channels, kafka, http
         super().__init__(location, [server], flags)
+
+
+class TwoWorkers(Standalone):
+    # Worker 2 listens on the next higher ports.
+    free_port = staticmethod(partial(free_port, beside=1))
+
+    def __init__(self, directory, location, flags):
+        super().__init__(directory, location, ("--workers", "2", *flags))
+
+    def disturb(self, day):
+        """Kill worker 2, which is started again while the day goes on."""
+        with open_directly(f"http://{self.servers[0].http}/status", timeout_s=TIMEOUT_S) as page:
+            (worker,) = json.load(page)["workers"]
+        os.kill(worker["pid"], signal.SIGKILL)
 
 
 class ThreeMembers(Service):

@@ -11,7 +11,7 @@ from tests.day.clients.kafka import KafkaClient
 from tests.day.clients.python import AsyncioClient, BlockingClient
 from tests.day.covering import covering_set, with_every_value
 from tests.day.feature import Feature
-from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead
+from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
 from tests.day.topics import OwnLog, Topic
 
@@ -31,7 +31,12 @@ CHOICES = {
         "retention": partial(Topic, retention_s=86_400),
     },
     "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
-    "service": {"standalone": Standalone, "three": ThreeMembers, "one_dead": ThreeWithOneDead},
+    "service": {
+        "standalone": Standalone,
+        "workers": TwoWorkers,
+        "three": ThreeMembers,
+        "one_dead": ThreeWithOneDead,
+    },
     "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
 }
 
@@ -39,6 +44,7 @@ CHOICES = {
 IMPOSSIBLE = [
     # Mode quorum needs the disks of three members.
     {"service": "standalone", "store": "quorum"},
+    {"service": "workers", "store": "quorum"},
 ]
 
 # The steps that a client cannot do, and the client that does them in its place.

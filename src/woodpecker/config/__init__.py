@@ -218,6 +218,8 @@ def _checked(name: str, value: object, source: str) -> Value:
         if word not in {*_YES, *_NO}:
             raise InvalidRequest(f"{source}: {name}={value!r}: must be true or false")
         return word in _YES
+    if SETTINGS[name].word and str(value).lower() == SETTINGS[name].word:
+        return SETTINGS[name].word
     if SETTINGS[name].high is not None:
         return _whole_number(SETTINGS[name], value, source)
     value = _as_text(SETTINGS[name], value)

@@ -25,6 +25,7 @@ class Setting:
     bounds: str = ""
     low: int = 0
     high: int | None = None
+    word: str = ""  # that is accepted instead of a number
 
     @property
     def variable(self) -> str:
@@ -172,6 +173,11 @@ _STREAMING = (
     _number(
         "streaming.tail_bytes", "newest messages that a node keeps in memory for readers",
         STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
+    ),
+    Setting(
+        name="streaming.workers",
+        text="streaming processes on this machine, each on the next higher ports; auto: one for each core, at most 8",
+        default=1, low=1, high=64, word="auto", bounds="1 .. 64, auto",
     ),
     _number(
         "streaming.linger_ms", "a busy log collects messages for this long before it writes: fewer requests, more latency",

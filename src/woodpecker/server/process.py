@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
@@ -25,7 +26,8 @@ from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, Woodp
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.server.exposition import tidy
+from woodpecker.server.child import Child
+from woodpecker.server.exposition import joined, of_workers, tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
 from woodpecker.server.tally import Tally
 
@@ -112,6 +114,7 @@ class Process(Generic[Facts]):
         http: ``host:port`` of probes and metrics, or "" if there are none.
         error: the failure that ends the process, or None if it has not failed.
         is_leaving: shutdown has begun.
+        journal, workers: the child processes whose status and metrics it serves with its own.
     """
 
     def __init__(
@@ -126,6 +129,8 @@ class Process(Generic[Facts]):
         self.http = ""
         self.error: WoodpeckerError | None = None
         self.is_leaving = False
+        self.journal: Child | None = None
+        self.workers: Sequence[Child] = ()
         self._roles = roles
         self._ready = ready
         self._is_started = False
@@ -201,6 +206,10 @@ class Process(Generic[Facts]):
                     )
                 await backoff.pause()
 
+    async def close_workers(self) -> None:
+        """Stop the workers, and wait until all have exited."""
+        await asyncio.gather(*(worker.close() for worker in self.workers))
+
     def fail(self, error: WoodpeckerError) -> None:
         """End the process with an error. Only the first error is reported."""
         if self.error is None and not self.is_leaving:
@@ -275,19 +284,42 @@ class Process(Generic[Facts]):
 
     def _status_page(self) -> Callable[[], Page]:
         status = self.status()
+        workers = [{"pid": one.pid, "waits_for": one.waits_for} for one in self.workers]
 
         def make() -> Page:
+            journal, *pages = _pages_of([self.journal, *self.workers], "/status")
+            if journal is not None:
+                status["journal"] = msgspec.json.decode(journal)
+            if workers:
+                status["workers"] = [
+                    known | msgspec.json.decode(page or b"{}")
+                    for known, page in zip(workers, pages, strict=True)
+                ]
             text = msgspec.json.format(msgspec.json.encode(status), indent=2) + b"\n"
             return Page(body=text, content_type="application/json")
 
         return make
 
     def _metrics_page(self) -> Callable[[], Page]:
-        """Serve the observer's metrics, followed by those of the roles."""
+        """Serve the observer's metrics, followed by those of the roles and the children."""
         status, own = self.status(), CollectorRegistry()
         for role in self._roles:
             own.register(role.collector(status))
-        return lambda: Page(
-            body=tidy(generate_latest(self.registry) + generate_latest(own)),
-            content_type=METRICS_TYPE,
-        )
+
+        def make() -> Page:
+            body = tidy(generate_latest(self.registry) + generate_latest(own))
+            journal, *pages = _pages_of([self.journal, *self.workers], "/metrics")
+            if pages:
+                body = of_workers([body, *pages])
+            if journal is not None:
+                body = joined(body, journal)
+            return Page(body=body, content_type=METRICS_TYPE)
+
+        return make
+
+
+def _pages_of(children: Sequence[Child | None], path: str) -> list[bytes | None]:
+    """Fetch a page from all children at once, so that their timeouts do not add up."""
+    with ThreadPoolExecutor(len(children)) as threads:
+        pages = [child and threads.submit(child.page, path) for child in children]
+        return [page.result() if page else None for page in pages]

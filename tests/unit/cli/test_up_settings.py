@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from woodpecker.cli.common import serving
 from woodpecker.cli.main import app
 from woodpecker.config import SETTINGS
-from woodpecker.server.roles.streaming import ProcessSettings, alone_with
+from woodpecker.server.roles.streaming_settings import ProcessSettings, alone_with
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.standalone import BUCKET_SETTINGS
 
@@ -33,6 +33,7 @@ GIVEN = {
     "streaming.mode": "object",
     "streaming.pchannels": "7",
     "streaming.linger_ms": "50",
+    "streaming.workers": "2",
     "streaming.session_ttl_ms": "9000",
     "streaming.beat_ms": "500",
     "streaming.tail_bytes": "2000000",

@@ -16,7 +16,8 @@ from woodpecker.config import SETTINGS, Config
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.server.roles.streaming import ProcessSettings, Ready
+    from woodpecker.server.roles.streaming import Ready
+    from woodpecker.server.roles.streaming_settings import ProcessSettings
 
 COMMON = (
     "secret_file", "tls_ca", "tls_cert", "tls_key",
@@ -29,7 +30,7 @@ PACING = ("streaming.linger_ms", "streaming.max_cost_per_month")
 COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
-    "streaming.direct_port", "streaming.kafka_client_certificates", *PACING,
+    "streaming.direct_port", "streaming.kafka_client_certificates", "streaming.workers", *PACING,
 )  # fmt: skip
 
 Kafka = Annotated[
@@ -83,7 +84,7 @@ def settings_of(
     config: Config, *, coordinator: bool, node: bool, alone: bool = False
 ) -> ProcessSettings:
     """Raises: InvalidRequest: one is missing or wrong."""
-    from woodpecker.server.roles.streaming import STREAM, make_settings
+    from woodpecker.server.roles.streaming_settings import STREAM, make_settings
 
     if config["read_only"]:
         raise InvalidRequest(f"read_only is set ({config.source('read_only')}): a server writes")
@@ -126,5 +127,6 @@ def say_ready(facts: Ready, *, as_json: bool) -> None:
         http = f", http://{facts.http}" if facts.http else ""
         what = f"{facts.role} {facts.node}".strip() if facts.role != "standalone" else "streaming"
         kafka = f", Kafka on {facts.kafka}" if facts.kafka else ""
-        print(f"ready: {what} on {facts.address}{kafka}{http}, store {facts.store}")
+        workers = f", {facts.workers} workers" if facts.workers > 1 else ""
+        print(f"ready: {what} on {facts.address}{kafka}{http}{workers}, store {facts.store}")
     sys.stdout.flush()

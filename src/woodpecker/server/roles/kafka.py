@@ -100,7 +100,7 @@ class KafkaRole:
     """
 
     def __init__(self, settings: KafkaSettings, streaming: StreamingRole) -> None:
-        self._settings = settings
+        self.settings = settings
         self._streaming = streaming
         self._server: KafkaServer | None = None
         self.listeners: Sequence[Listener] = ()
@@ -112,7 +112,7 @@ class KafkaRole:
             Unavailable: a configured address is in use.
             InvalidRequest: listeners are configured, but the extra for Kafka is not installed.
         """
-        settings, parts, runtime = self._settings, process.parts, process.runtime
+        settings, parts, runtime = self.settings, process.parts, process.runtime
         if not self._may_serve():
             await self._streaming.withdraw_from_kafka(process)
             return
@@ -170,7 +170,7 @@ class KafkaRole:
 
         Raises: InvalidRequest: it is missing although listeners are configured.
         """
-        is_asked = self._settings.listeners is not None
+        is_asked = self.settings.listeners is not None
         if is_asked and not is_installed():
             raise InvalidRequest(HOW_TO_GET)
         if not is_installed():

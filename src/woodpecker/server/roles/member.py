@@ -3,7 +3,7 @@
 A member serves channels and is a candidate for coordinator. If it has a directory, it also runs a
 journal in a child process.
 
-At startup it claims a name, then serves channels, then starts the journal. At shutdown it hands
+At startup it claims a name, then serves channels, then starts the journal and any further workers. At shutdown it hands
 over its channels and deregisters. The journal stops last, because the channels need it for their
 final records.
 """
@@ -11,13 +11,12 @@ final records.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.registry import Collector
 
@@ -30,21 +29,21 @@ from woodpecker.kafka.server import Listener
 from woodpecker.logstore.replay import IDENTITY
 from woodpecker.rpc.credentials import ANY_HOST, parse_address
 from woodpecker.server import process
-from woodpecker.server.exposition import joined
-from woodpecker.server.http import Page, Site
+from woodpecker.server.http import Site
 from woodpecker.server.memory import journal_within
-from woodpecker.server.process import METRICS_TYPE, ProcessBase, Role
+from woodpecker.server.process import ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild
 from woodpecker.server.roles.kafka import DEFAULT, KafkaRole
 from woodpecker.server.roles.streaming import (
-    ProcessSettings,
     Ready,
     StreamingRole,
     console_of,
     keyring_of,
     queues_of,
 )
+from woodpecker.server.roles.streaming_settings import ProcessSettings
+from woodpecker.server.roles.workers import WorkersRole
 from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.settings import DEFAULTS
 
@@ -160,14 +159,15 @@ class JoiningRole:
         self._streaming.be(replace(serving.roles, node=seat.name, host=host_id(), claim=seat.claim))
         if settings.directory is not None:
             values = await self._journal_values(seat.name, process)
-            self.journal = JournalChild(values, process.runtime)
+            self.journal = process.journal = JournalChild(values, process.runtime)
             process.parts.push_async_callback(self.journal.close)
 
     async def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
         settings = self._settings
         listen, _ = parse_address(settings.serving.listen, "--host")
         host, _ = parse_address(str(settings.serving.advertise), "--advertise")
-        pchannels = await queues_of(process, settings.serving.stream or DEFAULTS)
+        stream = replace(settings.serving.stream or DEFAULTS, workers=settings.serving.workers)
+        pchannels = await queues_of(process, stream)
         return {
             **journal_within(settings.journal, available_bytes(), pchannels),
             "node": name,
@@ -228,7 +228,7 @@ class Process(process.Process[Ready]):
             access=serving.access,
         )
         self._streaming = streaming = StreamingRole(serving)
-        self._joining = joining = JoiningRole(settings, streaming)
+        joining = JoiningRole(settings, streaming)
         roles: list[Role] = [joining, streaming]
         kafka = None
         if serving.kafka is not None:
@@ -236,7 +236,7 @@ class Process(process.Process[Ready]):
             kafka = KafkaRole(replace(serving.kafka, usual=usual), streaming)
             # Before the journal, which takes longer: others name this member to clients as soon as it takes part.
             roles.append(kafka)
-        roles.append(JournalRole(joining))
+        roles += [JournalRole(joining), WorkersRole(streaming, kafka)]
 
         def ready() -> Ready:
             told = "" if kafka is None else kafka.address
@@ -246,28 +246,3 @@ class Process(process.Process[Ready]):
 
     def _site(self) -> Site:
         return console_of(self, self._streaming)
-
-    def _status_page(self) -> Callable[[], Page]:
-        status, journal = self.status(), self._joining.journal
-
-        def make() -> Page:
-            page = None if journal is None else journal.page("/status")
-            found = status if page is None else {**status, "journal": msgspec.json.decode(page)}
-            text = msgspec.json.format(msgspec.json.encode(found), indent=2) + b"\n"
-            return Page(body=text, content_type="application/json")
-
-        return make
-
-    def _metrics_page(self) -> Callable[[], Page]:
-        make_own, journal = super()._metrics_page(), self._joining.journal
-
-        def make() -> Page:
-            page = None if journal is None else journal.page("/metrics")
-            own = make_own()
-            return (
-                own
-                if page is None
-                else Page(body=joined(own.body, page), content_type=METRICS_TYPE)
-            )
-
-        return make

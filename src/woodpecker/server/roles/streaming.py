@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client.registry import Collector
 
-from woodpecker.app.store.urls import as_url
 from woodpecker.app.streaming import HOW_TO_GET_GRPC, access_of, make_dialer
 from woodpecker.core.costs import is_billed
-from woodpecker.core.ids import check_name
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.host.memory import available_bytes
+from woodpecker.host.memory import WINDOWS, available_bytes
 from woodpecker.metadata.base import MetadataStore
-from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
+from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
@@ -29,11 +27,13 @@ from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
-from woodpecker.server.process import ProcessBase, is_on
+from woodpecker.server.process import ProcessBase
 from woodpecker.server.roles.joining import Joining, host_id, refusing
-from woodpecker.server.roles.kafka import KafkaRole, KafkaSettings, make_kafka_settings, near
+from woodpecker.server.roles.kafka import KafkaRole, near
 from woodpecker.server.roles.kafka_brokers import withdraw
 from woodpecker.server.roles.streaming_pages import StreamCollector, pchannels_of, status_of
+from woodpecker.server.roles.streaming_settings import ProcessSettings, alone_with
+from woodpecker.server.roles.workers import WorkersRole
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Routing
@@ -58,42 +58,6 @@ OPEN = (
 _log = logging.getLogger("woodpecker.streaming")
 
 CONSOLE_TIMEOUT_S = 10.0  # Short, because a person is waiting.
-# The fields of ``StreamSettings`` that a user can set.
-STREAM = (
-    "pchannels",
-    "session_ttl_ms",
-    "beat_ms",
-    "tail_bytes",
-    "linger_ms",
-    "max_cost_per_month",
-)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProcessSettings:
-    """The validated settings of a process of the streaming service.
-
-    Attributes:
-        stream: None if the process is the whole service. Settings that are not in ``chosen`` are
-            then picked to suit its store.
-        when_lost: the explanation and advice shown when another process takes the node's name.
-        kafka: None if Kafka clients are not served.
-    """
-
-    roles: Roles
-    listen: str
-    advertise: str | None
-    http: tuple[str, int] | None
-    store: str
-    metadata: str | None
-    buffer: str | None
-    stream: StreamSettings | None
-    access: Access
-    console_writes: bool = False
-    chosen: Mapping[str, int] = field(default_factory=dict)
-    when_lost: str = "another process goes by its name; give each node one of its own"
-    kafka: KafkaSettings | None = None
-    direct_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,98 +71,7 @@ class Ready:
     store: str
     pid: int
     kafka: str = ""  # The address for Kafka clients, or "" if they are not served.
-
-
-def make_settings(
-    values: Mapping[str, Any],
-    environ: Mapping[str, str],
-    *,
-    coordinator: bool,
-    node: bool,
-    chosen: Mapping[str, int] | None = None,
-) -> ProcessSettings:
-    """Build the settings from values by name, where the names have no table prefix.
-
-    ``chosen`` is for a single-process service. It holds the ``STREAM`` settings that the user set.
-
-    Raises: InvalidRequest: a setting is missing or wrong, or contradicts another.
-    """
-    if node and not values["node"]:
-        raise InvalidRequest("--node is missing: give this node a name, and never change it")
-    host, _ = parse_address(str(values["listen"]), "--listen")
-    if values["advertise"] is not None:
-        parse_address(str(values["advertise"]), "--advertise")
-    elif host in ANY_HOST:
-        raise InvalidRequest(
-            f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
-            "where clients, nodes and coordinators reach this one"
-        )
-    if node and values.get("max_cost_per_month") is not None:
-        _check_cost_limit(values)
-    stream = None
-    if chosen is None:
-        stream = _checked(replace(DEFAULTS, **{name: values[name] for name in STREAM}))
-    elif {"beat_ms", "session_ttl_ms"} <= set(chosen):
-        _checked(replace(DEFAULTS, **chosen))
-    access_names = ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
-    access = make_access(environ, **{name: values[name] for name in access_names})
-    access = replace(access, asks_certificates=is_on(values, "client_certificates"))
-    return ProcessSettings(
-        roles=Roles(
-            coordinator=coordinator,
-            node=check_name(str(values["node"]), "node") if node else "",
-            zone=values["zone"] or "",
-            mode=values["mode"],
-        ),
-        listen=str(values["listen"]),
-        advertise=values["advertise"],
-        http=None if values["http"] is None else parse_address(str(values["http"]), "--http"),
-        store=str(values["store"]),
-        metadata=values["metadata"],
-        buffer=values["buffer"],
-        stream=stream,
-        chosen=chosen or {},
-        access=access,
-        direct_port=values.get("direct_port"),
-        console_writes=values.get("console") == "write",
-        kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
-    )
-
-
-def _check_cost_limit(values: Mapping[str, Any]) -> None:
-    """Refuse a limit on the cost where waiting for fuller blocks would save nothing."""
-    if not is_billed(as_url(values["store"]).lower()):
-        why = "this store is not a bucket"
-    elif values["buffer"] is not None:
-        why = "with --buffer they go to a local file"
-    elif values["mode"] not in (None, "object"):
-        why = f"streaming.mode is {values['mode']}"
-    else:
-        return
-    raise InvalidRequest(
-        f"--max-cost-per-month limits the requests that write messages to a bucket, but {why}: "
-        "leave it out"
-    )
-
-
-def _checked(stream: StreamSettings) -> StreamSettings:
-    if 3 * stream.beat_ms > stream.session_ttl_ms:
-        raise InvalidRequest(
-            f"beat_ms {stream.beat_ms} is above a third of session_ttl_ms {stream.session_ttl_ms}: one lost "
-            "beat would end a session"
-        )
-    return stream
-
-
-def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSettings:
-    """Return the settings of a single-process service: ``suited``, overridden by ``chosen``.
-
-    A session must last three heartbeats, so whichever of the two was not chosen is adjusted.
-    """
-    found = replace(suited, **chosen)
-    if "beat_ms" not in chosen:
-        return replace(found, beat_ms=min(found.beat_ms, found.session_ttl_ms // 3))
-    return replace(found, session_ttl_ms=max(found.session_ttl_ms, 3 * found.beat_ms))
+    workers: int = 1
 
 
 class StreamingRole:
@@ -212,6 +85,7 @@ class StreamingRole:
 
     def __init__(self, settings: ProcessSettings) -> None:
         self._settings = settings
+        self._stream = settings.stream
         self._network: MemoryNetwork | None = None
         self._address = ""
         self._keyring = Keyring()
@@ -226,6 +100,7 @@ class StreamingRole:
         Raises: InvalidRequest: a setting or the store is invalid, or an address is in use.
         """
         settings, parts, runtime = self._settings, process.parts, process.runtime
+        parts.push_async_callback(process.close_workers)
         network = self._network = MemoryNetwork(runtime)
         listening = _make_server(settings.listen, runtime, settings.access)
         parts.push_async_callback(listening.close)
@@ -238,12 +113,13 @@ class StreamingRole:
         if settings.stream is None:
             joining = Joining(store, dialer, host=host_id())
             await process.patiently(lambda: joining.check(Manner.ALONE))
+        self._stream = await self._stream_settings(process)
         member = Member(
             store,
             dialer,
             settings.roles,
             address=address,
-            settings=await self._stream_settings(process),
+            settings=self._stream,
             observer=process.observer,
             keyring=keyring,
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
@@ -272,15 +148,27 @@ class StreamingRole:
             http=process.http,
             store=url,
             pid=os.getpid(),
+            workers=settings.workers,
         )
 
     async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
-        """Return the settings that suit the store and fit into this machine's memory."""
-        settings = self._settings
+        """Return the settings that suit the store, with this worker's part of the memory."""
+        settings, available = self._settings, available_bytes()
+        WINDOWS.fit_to(available // settings.workers)
         stream = settings.stream or alone_with(settings.chosen, settings_for(await process.store()))
+        if settings.worker > 1:
+            return stream  # Worker 1 has done the rest.
+        stream = replace(stream, workers=settings.workers)
         pchannels = await queues_of(process, stream)
-        has_journal = bool(settings.roles.host)
-        return streaming_within(stream, available_bytes(), pchannels, has_journal=has_journal)
+        stream = streaming_within(
+            stream, available, pchannels, has_journal=bool(settings.roles.host)
+        )
+        return replace(stream, tail_bytes=stream.tail_bytes // settings.workers)
+
+    @property
+    def settings(self) -> ProcessSettings:
+        """The settings with everything that was determined during startup."""
+        return replace(self._settings, stream=self._stream)
 
     async def withdraw_from_kafka(self, process: process.Process[Any]) -> None:
         """Remove any Kafka addresses recorded under this node's name, as it serves none itself."""
@@ -407,19 +295,25 @@ class Process(process.Process[Ready]):
             access=settings.access,
         )
         self._role = role = StreamingRole(settings)
-        if settings.kafka is None:
-            super().__init__(base, [role], lambda: role.ready)
-        else:
+        self._has_console = settings.worker == 1
+        roles: list[process.Role] = [role]
+        kafka = None
+        if settings.kafka is not None:
             kafka = KafkaRole(replace(settings.kafka, usual=near(settings.listen)), role)
-            super().__init__(base, [role, kafka], lambda: replace(role.ready, kafka=kafka.address))
+            roles.append(kafka)
+        if node and settings.worker == 1:
+            roles.append(WorkersRole(role, kafka))
+        super().__init__(
+            base, roles, lambda: replace(role.ready, kafka="" if kafka is None else kafka.address)
+        )
 
     @property
     def member(self) -> Member | None:
         """The running member, or None during startup."""
         return self._role.member
 
-    def _site(self) -> Site:
-        return console_of(self, self._role)
+    def _site(self) -> Site | None:
+        return console_of(self, self._role) if self._has_console else None
 
     def connect(self, address: str) -> StreamingClient:
         """Return an unopened in-process client of this process."""

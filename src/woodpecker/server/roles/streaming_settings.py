@@ -1,0 +1,171 @@
+"""The settings of a process of the streaming service, and their validation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from woodpecker.app.store.urls import as_url
+from woodpecker.core.costs import is_billed
+from woodpecker.core.ids import check_name
+from woodpecker.errors import InvalidRequest
+from woodpecker.host.machine import usable_cores
+from woodpecker.host.memory import available_bytes
+from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
+from woodpecker.server.process import is_on
+from woodpecker.server.roles.kafka import KafkaSettings, make_kafka_settings
+from woodpecker.streaming.member import Roles
+from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+
+# Each worker has an interpreter of its own, and on a bucket it adds a busy log to the bill.
+AUTO_MOST_WORKERS, AUTO_WORKER_BYTES = 8, 512 << 20
+# The fields of ``StreamSettings`` that a user can set.
+STREAM = (
+    "pchannels",
+    "session_ttl_ms",
+    "beat_ms",
+    "tail_bytes",
+    "linger_ms",
+    "max_cost_per_month",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessSettings:
+    """The validated settings of a process of the streaming service.
+
+    Attributes:
+        stream: None if the process is the whole service. Settings that are not in ``chosen`` are
+            then picked to suit its store.
+        when_lost: the explanation and advice shown when another process takes the node's name.
+        kafka: None if Kafka clients are not served.
+        workers: the number of streaming processes that run together.
+        worker: the number of this one among them. Worker 1 supervises the others.
+    """
+
+    roles: Roles
+    listen: str
+    advertise: str | None
+    http: tuple[str, int] | None
+    store: str
+    metadata: str | None
+    buffer: str | None
+    stream: StreamSettings | None
+    access: Access
+    console_writes: bool = False
+    chosen: Mapping[str, int] = field(default_factory=dict)
+    when_lost: str = "another process goes by its name; give each node one of its own"
+    kafka: KafkaSettings | None = None
+    direct_port: int | None = None
+    workers: int = 1
+    worker: int = 1
+
+
+def make_settings(
+    values: Mapping[str, Any],
+    environ: Mapping[str, str],
+    *,
+    coordinator: bool,
+    node: bool,
+    chosen: Mapping[str, int] | None = None,
+) -> ProcessSettings:
+    """Build the settings from values by name, where the names have no table prefix.
+
+    ``chosen`` is for a single-process service. It holds the ``STREAM`` settings that the user set.
+
+    Raises: InvalidRequest: a setting is missing or wrong, or contradicts another.
+    """
+    if node and not values["node"]:
+        raise InvalidRequest("--node is missing: give this node a name, and never change it")
+    host, _ = parse_address(str(values["listen"]), "--listen")
+    if values["advertise"] is not None:
+        parse_address(str(values["advertise"]), "--advertise")
+    elif host in ANY_HOST:
+        raise InvalidRequest(
+            f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
+            "where clients, nodes and coordinators reach this one"
+        )
+    if node and values.get("max_cost_per_month") is not None:
+        _check_cost_limit(values)
+    stream = None
+    if chosen is None:
+        stream = _checked(
+            replace(DEFAULTS, **{name: values[name] for name in STREAM if name in values})
+        )
+    elif {"beat_ms", "session_ttl_ms"} <= set(chosen):
+        _checked(replace(DEFAULTS, **chosen))
+    access_names = ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
+    access = make_access(environ, **{name: values[name] for name in access_names})
+    access = replace(access, asks_certificates=is_on(values, "client_certificates"))
+    return ProcessSettings(
+        roles=Roles(
+            coordinator=coordinator,
+            node=check_name(str(values["node"]), "node") if node else "",
+            zone=values["zone"] or "",
+            mode=values["mode"],
+        ),
+        listen=str(values["listen"]),
+        advertise=values["advertise"],
+        http=None if values["http"] is None else parse_address(str(values["http"]), "--http"),
+        store=str(values["store"]),
+        metadata=values["metadata"],
+        buffer=values["buffer"],
+        stream=stream,
+        chosen=chosen or {},
+        access=access,
+        direct_port=values.get("direct_port"),
+        workers=_workers(values) if node else 1,
+        console_writes=values.get("console") == "write",
+        kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
+    )
+
+
+def _workers(values: Mapping[str, Any]) -> int:
+    """Return the number of workers. Raises: InvalidRequest: some could never get a log."""
+    wanted, pchannels = values.get("workers", 1), values.get("pchannels")
+    if wanted == "auto":
+        fitting = available_bytes() // AUTO_WORKER_BYTES
+        return max(1, min(usable_cores(), fitting, pchannels or fitting, AUTO_MOST_WORKERS))
+    if pchannels is not None and pchannels < wanted:
+        raise InvalidRequest(
+            f"--workers {wanted} with --pchannels {pchannels}: each worker needs a log of its own; "
+            "leave --pchannels out, or raise it"
+        )
+    return int(wanted)
+
+
+def _check_cost_limit(values: Mapping[str, Any]) -> None:
+    """Refuse a limit on the cost where waiting for fuller blocks would save nothing."""
+    if not is_billed(as_url(values["store"]).lower()):
+        why = "this store is not a bucket"
+    elif values["buffer"] is not None:
+        why = "with --buffer they go to a local file"
+    elif values["mode"] not in (None, "object"):
+        why = f"streaming.mode is {values['mode']}"
+    else:
+        return
+    raise InvalidRequest(
+        f"--max-cost-per-month limits the requests that write messages to a bucket, but {why}: "
+        "leave it out"
+    )
+
+
+def _checked(stream: StreamSettings) -> StreamSettings:
+    if 3 * stream.beat_ms > stream.session_ttl_ms:
+        raise InvalidRequest(
+            f"beat_ms {stream.beat_ms} is above a third of session_ttl_ms {stream.session_ttl_ms}: one lost "
+            "beat would end a session"
+        )
+    return stream
+
+
+def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSettings:
+    """Return the settings of a single-process service: ``suited``, overridden by ``chosen``.
+
+    A session must last three heartbeats, so whichever of the two was not chosen is adjusted.
+    """
+    found = replace(suited, **chosen)
+    if "beat_ms" not in chosen:
+        return replace(found, beat_ms=min(found.beat_ms, found.session_ttl_ms // 3))
+    return replace(found, session_ttl_ms=max(found.session_ttl_ms, 3 * found.beat_ms))
