@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.flood import share_of_bare_puts
+from woodpecker.bench.distant.members import bill_against_one_log_each
 from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.figures import Slice, pair_ratio
 from woodpecker.bench.pairs import Plan, measure
@@ -121,11 +122,18 @@ async def _distant(_base: str, _plan: Plan, say: Say) -> Scores:
     return _named("distant bucket (model)", {"throughput": share})
 
 
+async def _bill(_base: str, _plan: Plan, say: Say) -> Scores:
+    say("the bill of three members")
+    share = await asyncio.to_thread(bill_against_one_log_each)
+    return _named("three members (model)", {"bill": share})
+
+
 PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _file,
     _object,
     _quorum,
     _distant,
+    _bill,
 )
 
 

@@ -30,6 +30,8 @@ PARTS = (
     "channel",
     "keyed",
     "distant_kafka",
+    "bill",
+    "workers",
 )
 RESULT = "result.json"
 

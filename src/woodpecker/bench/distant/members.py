@@ -7,18 +7,19 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from woodpecker.bench.distant.distance import Traffic
-from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.bench.distant.distance import Distance, Traffic
+from woodpecker.bench.distant.model import ModelBucket, run_model
 from woodpecker.core.costs import MONTH_S, price_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member, Roles
-from woodpecker.streaming.settings import StreamSettings
+from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
 
 NAMES = ("member-1", "member-2", "member-3")
 PAYLOAD = bytes(100)
+PARTITIONS, SETTLE_S = 32, 2.0
 
 
 def cost_per_month(traffic: Traffic, seconds: float) -> float:
@@ -61,3 +62,26 @@ async def send_steadily(channel: Channel, seconds: float, *, rate: float) -> lis
             sent.add_done_callback(partial(note, loop.time()))
             await asyncio.sleep(1 / rate)
     return latencies
+
+
+async def steady_cost(
+    bucket: ModelBucket, *, settings: StreamSettings, seconds: float, rate: float
+) -> float:
+    """Return what a month of a steady load on a channel with 32 partitions costs."""
+    async with three_members(bucket, settings) as client:
+        channel = await client.create_channel("orders", partitions=PARTITIONS)
+        # The first messages also open segments and producer sessions.
+        sending = asyncio.ensure_future(send_steadily(channel, SETTLE_S + seconds, rate=rate))
+        await asyncio.sleep(SETTLE_S)
+        before = bucket.traffic()
+        await asyncio.sleep(seconds)
+        traffic = bucket.traffic() - before
+        await sending
+    return cost_per_month(traffic, seconds)
+
+
+def bill_against_one_log_each() -> float:
+    """Return the cost of one PUT after another on each member, as a share of the default's cost."""
+    distance = Distance(put_ms=60)
+    cost = run_model(partial(steady_cost, settings=DEFAULTS, seconds=5, rate=200), distance)
+    return len(NAMES) * price_of("put") * MONTH_S * 1000 / distance.put_ms / cost
