@@ -40,7 +40,8 @@ NO_METHOD = (
 )
 CUT = "Socket closed"  # what gRPC says of a server that wants TLS
 PROBE_TIMEOUT_S = 1.0
-WATCH_END_S = 1.0  # closing a channel ends its watches at once, so this is only a safeguard
+# Closing a channel ends its watches at once, unless a stream on it is still referenced somewhere.
+WATCH_END_S = 0.1
 # What a server answers that does not know the call, or the caller; all else is said by who is before it.
 ANSWERS = (
     grpc.StatusCode.UNIMPLEMENTED,
@@ -95,9 +96,9 @@ class GrpcDialer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for channel in (*self._channels.values(), *self._former):
             await channel.close()
-        if watches := list(self._watches):
-            await asyncio.wait(watches, timeout=WATCH_END_S)
-            await cancel_and_wait(*watches)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WATCH_END_S):
+                await asyncio.gather(*self._watches, return_exceptions=True)
 
     # --- for endpoints and streams ---
 
@@ -124,12 +125,9 @@ class GrpcDialer:
         gRPC cannot cancel such a watch, and logs a traceback if it ends after its event loop. So it
         outlives a caller that is cancelled, and ``close`` waits for it.
         """
-
-        async def watch() -> None:
-            with suppress(grpc.aio.UsageError):  # the channel was closed meanwhile
-                await channel.wait_for_state_change(state)
-
-        await asyncio.shield(self._watches.spawn(watch(), "watch a connection"))
+        watch = self._watches.spawn(channel.wait_for_state_change(state), "watch a connection")
+        # A watch fails or is cancelled only if the channel is closed, which its state then shows.
+        await asyncio.shield(asyncio.gather(watch, return_exceptions=True))
 
     def _look_at_files(self) -> None:
         """What is opened from now on uses the certificates that are there now; streams go on as they are."""
@@ -237,6 +235,8 @@ class GrpcEndpoint:
                     state = channel.get_state(try_to_connect=True)
                     if state is grpc.ChannelConnectivity.READY:
                         return
+                    if state is grpc.ChannelConnectivity.SHUTDOWN:
+                        break
                     if state is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
                         await self._dialer.state_change(channel, state)
                     elif found := await _why_not(channel):

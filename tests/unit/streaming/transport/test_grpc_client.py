@@ -46,7 +46,6 @@ async def test_a_call_was_surely_not_sent(silent, dialer) -> None:
     assert await kind_of(call) is ErrorCode.UNAVAILABLE
 
 
-@pytest.mark.integration
 async def test_a_dialer_that_is_closed_ends_who_waits_for_a_connection(silent, dialer) -> None:
     call = asyncio.ensure_future(dialer.endpoint(silent).call(ADD, timeout_ms=60_000))
     stream = dialer.endpoint(silent).discover()
@@ -110,6 +109,7 @@ async def test_who_is_answered_without_a_connection_looks_again_after_a_pause(
 
 async def test_closing_waits_until_grpc_has_stopped_watching(silent, dialer, monkeypatch):
     """gRPC cannot cancel a watch. If it ends after its event loop, the next loop logs a traceback."""
+    monkeypatch.setattr(grpc_client, "WATCH_END_S", 60)
     is_watching, ended = asyncio.Event(), []
     watch = grpc.aio._channel.Channel.wait_for_state_change
 
