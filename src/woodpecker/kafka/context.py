@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -14,6 +14,7 @@ from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.core.refusals import Refusal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +42,16 @@ class Brokers(Protocol):
         """Return whether a node that leads a partition or a group is reachable right now."""
 
 
+class ConsumerQuotas(Protocol):
+    """Counts the clients that fetch against the quotas on consumers."""
+
+    def fetched(self, client: Hashable, topic: str) -> Refusal | None:
+        """Count the client as a consumer of the topic, or return why a quota forbids that."""
+
+    def disconnected(self, client: Hashable) -> None:
+        """Stop counting the client."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and a few settings.
@@ -56,6 +67,7 @@ class RequestContext:
     coordinator: Coordinator
     brokers: Brokers
     authorizer: Authorizer
+    quotas: ConsumerQuotas | None = None
     auto_create: bool = True
     limit_log: LimitLog = field(default_factory=LimitLog)
     topic_names: TopicNames = field(default_factory=TopicNames)

@@ -154,6 +154,7 @@ class Service:
             coordinator=Coordinator(self.runtime, groups),
             brokers=self,
             authorizer=service._member.authorizer,
+            quotas=self.node.quotas,
         )
 
     def all(self, listener):

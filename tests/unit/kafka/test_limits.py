@@ -14,7 +14,7 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.codec import kafka_compression
 from woodpecker.codec import kafka_records as records
-from woodpecker.errors import Corrupt, Unavailable
+from woodpecker.errors import Corrupt, Overloaded, Unavailable
 from woodpecker.kafka import connection
 from woodpecker.kafka.backend.fetcher import BatchFetcher
 from woodpecker.kafka.ports import Connection, NewBatch
@@ -240,3 +240,28 @@ async def test_min_bytes_waits_at_the_end_of_a_partition_but_not_in_a_backlog():
             assert (await fetch(client, offset, min_bytes=1_000, partition_max_bytes=1_000)).records
             waited.append(clock() - began_ms > 400)
         assert waited == [False, False, True]
+
+
+@on_virtual_time
+async def test_kafka_consumers_share_the_quota_of_consumers_with_native_ones(caplog):
+    async with a_service() as service:
+        first, second, third = [service.connect() for _ in range(3)]
+        await first.create("t")
+        await first.produce("t", batch(b"a"))
+        await service.set_quota("t", consumers=2)
+
+        async def errors(*clients):
+            return [(await fetch(client, 0)).error_code for client in clients]
+
+        assert await errors(first, second, third, first) == [0, 0, Error.POLICY_VIOLATION, 0]
+        assert "2 consumers" in caplog.text
+        channel = await service.native.open_channel("t")
+        with pytest.raises(Overloaded, match="2 consumers"):
+            async with channel.consume("earliest") as consumer:
+                await anext(consumer)
+        first.close()
+        assert await errors(third) == [0], "a client that has left no longer counts"
+        await service.runtime.sleep_ms(31_000)
+        async with channel.consume("earliest") as consumer:
+            await anext(consumer)
+            assert await errors(third, second) == [0, Error.POLICY_VIOLATION]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from itertools import compress, count
 from operator import not_
 from typing import cast
@@ -106,6 +107,17 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     return FetchResponse(session_id=session.id, responses=responses)
 
 
+def _count_consumer(context: RequestContext, topic: str) -> None:
+    """Raise Refused if this client would be one consumer too many for a quota on the topic."""
+    quotas, rules = context.quotas, context.authorizer.rules
+    if quotas is None or rules is None or not rules.quotas:
+        return
+    client = id(context.session)
+    context.session.on_close = partial(quotas.disconnected, client)
+    if refusal := quotas.fetched(client, topic):
+        raise Refused(Error.POLICY_VIOLATION, refusal.message)
+
+
 class _FetchPoll:
     """Polls the partitions of a Fetch until it has enough data, an error, or no time left."""
 
@@ -145,6 +157,7 @@ class _FetchPoll:
         earlier, topic.reads = topic.reads, {}
         try:
             check(self._context, Right.READ, topic.name)
+            _count_consumer(self._context, topic.name)
         except Refused as refusal:
             self._size -= sum(read.size_bytes for read in earlier.values())
             topic.idle = [None] * len(topic.rows)

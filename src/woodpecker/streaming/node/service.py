@@ -161,6 +161,11 @@ class StreamingNode:
         return self._owners
 
     @property
+    def quotas(self) -> Quotas:
+        """The node's use of quotas, which Kafka's consumers add to."""
+        return self._context.quotas
+
+    @property
     def runtime(self) -> Runtime:
         """The runtime that provides the node's clock and runs its tasks."""
         return self._context.runtime
