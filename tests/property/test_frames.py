@@ -119,6 +119,13 @@ def test_two_parsers_may_share_the_place_where_they_receive():
     ]  # fmt: skip
 
 
+def test_a_frame_knows_whether_anything_has_arrived_behind_it():
+    one, parser = encode(Done(), 3, 2) + b"xy", Parser()
+    assert [frame.is_last for frame in parser.feed(one + one)] == [False, True]
+    assert [frame.is_last for frame in parser.feed(one + one[:-1])] == [False]
+    assert [frame.is_last for frame in parser.feed(one[-1:])] == [True]
+
+
 def test_a_payload_is_received_where_it_belongs():
     place = memoryview(bytearray(MIB))
     asked = []

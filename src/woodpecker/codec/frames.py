@@ -51,11 +51,15 @@ Allocate = Callable[[AnyMessage, int], memoryview]
 
 
 class Frame(Struct, frozen=True):
-    """A message, the request that it is or answers (0: none), the bytes that came with it."""
+    """A message, the request that it is or answers (0: none), the bytes that came with it.
+
+    ``is_last`` is set if the frame has a payload and nothing has been received behind it yet.
+    """
 
     message: AnyMessage
     request_id: int
     payload: memoryview
+    is_last: bool = False
 
 
 def encode(message: AnyMessage, request_id: int = 0, payload_bytes: int = 0) -> bytes:
@@ -118,7 +122,9 @@ class Parser:
         """
         if self._head is not None:
             self._filled += count
-            return () if self._filled < len(self._payload) else (self._finish_payload(*self._head),)
+            if self._filled < len(self._payload):
+                return ()
+            return (self._finish_payload(*self._head, is_last=True),)
         if not self._rest:
             return self._parse(self._scratch[:count])
         self._rest += self._scratch[:count]
@@ -169,7 +175,7 @@ class Parser:
             self._payload = self._allocate(message, payload_bytes)
             if at <= end:
                 self._payload[:] = data[body:at]
-                yield self._finish_payload(message, request_id)
+                yield self._finish_payload(message, request_id, is_last=at == end)
             else:
                 self._payload[: end - body] = data[body:]
                 self._head, self._filled = (message, request_id), end - body
@@ -193,10 +199,10 @@ class Parser:
             where="wire",
         )
 
-    def _finish_payload(self, message: AnyMessage, request_id: int) -> Frame:
+    def _finish_payload(self, message: AnyMessage, request_id: int, *, is_last: bool) -> Frame:
         payload, self._payload, self._head = self._payload, _NOTHING, None
         is_large = len(payload) >= LARGE_BYTES
         # behind a large payload probably comes another: take little more than its header, so that
         # nearly all of it is received where it belongs
         self._window = self._scratch[:PEEK_BYTES] if is_large else self._scratch
-        return Frame(message, request_id, payload)
+        return Frame(message, request_id, payload, is_last)

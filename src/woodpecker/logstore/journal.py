@@ -142,6 +142,15 @@ class Journal:
         self._added(group, size, done)
         return group.file, offset
 
+    def cork(self) -> None:
+        """Schedule no write for the records that follow. The caller must then call ``uncork``."""
+        self._is_scheduled = True
+
+    def uncork(self) -> None:
+        """Start writing now. This may call the callbacks of the records before it returns."""
+        self._is_scheduled = False
+        self._start_writing()
+
     def when_synced(self, done: Done) -> None:
         """Call ``done`` once all records so far are synced and their callbacks have run.
 
@@ -252,13 +261,9 @@ class Journal:
         if done is not None:
             group.done.append(done)
         if not self._is_scheduled and (not self._at_disk or group.total_bytes >= FULL_BYTES):
+            # Write at the end of the loop's iteration, so that its records share one group.
             self._is_scheduled = True
-            self._loop.call_soon(self._scheduled)
-
-    def _scheduled(self) -> None:
-        """Start writing at the end of a loop iteration, so that its records share one group."""
-        self._is_scheduled = False
-        self._start_writing()
+            self._loop.call_soon(self.uncork)
 
     def _start_writing(self) -> None:
         while self._waiting and len(self._at_disk) < GROUPS_AT_DISK and self.failure is None:

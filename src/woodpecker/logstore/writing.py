@@ -18,6 +18,7 @@ from woodpecker.codec.messages import (
     Voted,
 )
 from woodpecker.core.ids import NO_BLOCK, check_name
+from woodpecker.core.lone_append import STREAK_BLOCKS
 from woodpecker.core.node_disk import DiskState
 from woodpecker.core.replica import (
     BlockIn,
@@ -40,7 +41,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, Overloaded, Unavailable
 from woodpecker.logstore.answers import by_error, by_verdict
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.copies import Copies, Copy, HeldLog
-from woodpecker.logstore.journal import Journal
+from woodpecker.logstore.journal import LARGE_BYTES, Journal
 from woodpecker.logstore.reading import Reading
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.logstore.tail_cache import TailCache
@@ -93,11 +94,28 @@ class Writing:
         self._upkeep = upkeep
         self._reading = reading
         self._appeared = appeared
+        self._last_log_id = ""
+        self._streak = 0  # how many blocks in a row have followed one of the same log
 
     # --- writers ---
 
     def append(self, request: Append, payload: memoryview, responder: Responder) -> None:
         """Store a block from the segment's writer."""
+        log_id = request.target.log_id
+        self._streak = self._streak + 1 if log_id == self._last_log_id else 0
+        self._last_log_id = log_id
+        if self._streak < STREAK_BLOCKS or not responder.is_last or len(payload) >= LARGE_BYTES:
+            self._append(request, payload, responder)
+            return
+        # Only this log is being written and its connection holds no further block, so waiting for
+        # the end of the loop's iteration would add nothing to the group.
+        self._journal.cork()
+        try:
+            self._append(request, payload, responder)
+        finally:
+            self._journal.uncork()
+
+    def _append(self, request: Append, payload: memoryview, responder: Responder) -> None:
         target = request.target
         header = self._checked(payload, target)
         log = self._copies.logs.get(target.log_id)

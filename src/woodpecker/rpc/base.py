@@ -84,6 +84,8 @@ class Transport(Protocol):
 class Responder(Protocol):
     """What a served node gets to answer one request."""
 
+    is_last: bool  # the request has a payload, and nothing had arrived behind it on its connection
+
     def reply(self, message: Reply, payload: Buffer | list[Buffer] = b"") -> None:
         """Answer, from the loop's thread, once. Replies of one turn of the loop leave together."""
 

@@ -80,7 +80,7 @@ class Dispatcher:
         weight = REQUEST_COST_BYTES + len(payload) if number else 0
         self.unanswered_bytes += weight
         self._load.bytes += weight
-        answer = DispatchResponder(self, number, weight)
+        answer = DispatchResponder(self, number, weight, frame.is_last)
         try:
             self._handler.handle(message, payload, answer)  # type: ignore[arg-type]  # seen above
         except Exception as error:  # noqa: BLE001  whatever it is: this connection goes on
@@ -121,9 +121,13 @@ class Dispatcher:
 class DispatchResponder:
     """Sends the response to one request through its ``Dispatcher``."""
 
-    __slots__ = ("_dispatcher", "_number", "_weight", "is_done")
+    __slots__ = ("_dispatcher", "_number", "_weight", "is_done", "is_last")
 
-    def __init__(self, dispatcher: Dispatcher, number: int, weight: int) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, number: int, weight: int,
+        is_last: bool,  # noqa: FBT001  a keyword costs time on every request
+    ) -> None:  # fmt: skip
+        self.is_last = is_last
         self._dispatcher = dispatcher
         self._number = number
         self._weight = weight

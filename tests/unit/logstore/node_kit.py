@@ -41,6 +41,8 @@ EPOCH = 3
 class Answers:
     """``Responder`` that keeps what it is told."""
 
+    is_last = False
+
     def __init__(self) -> None:
         self.future: asyncio.Future[tuple[Reply, bytes]] = (
             asyncio.get_running_loop().create_future()

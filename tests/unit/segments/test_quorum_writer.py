@@ -748,6 +748,22 @@ async def test_while_blocks_follow_they_carry_the_lac():
 
 
 @on_virtual_time
+async def test_no_timer_for_the_lac_runs_while_a_block_carries_it():
+    async with a_cluster() as cluster:
+        segment = await FakeLog().open(cluster.store())
+        watch = writer_of(segment)._watch
+        await segment.append(b"x")
+        assert watch._teller is not None
+        second = segment.submit(segment.pack([b"y"]))
+        assert watch._teller is None
+        await second
+        await asyncio.sleep(0.01)
+        lacs = {copy.replica.lac for n in cluster.nodes.values() for copy in n.copies.values()}
+        assert lacs == {1}
+        await segment.finish()
+
+
+@on_virtual_time
 async def test_what_is_confirmed_is_told_though_a_later_block_hangs():
     async with a_cluster() as cluster:
         segment = await FakeLog().open(cluster.store())

@@ -59,8 +59,8 @@ class Pipe:
     """
 
     __slots__ = (
-        "_bytes", "_next", "_owner", "_round", "_told", "_tries", "index", "is_lost", "peer",
-        "target", "timer",
+        "_bytes", "_next", "_owner", "_round", "_tries", "index", "is_lost", "peer",
+        "target", "timer", "told_lac",
     )  # fmt: skip
 
     def __init__(self, owner: PipeOwner, index: int, peer: Peer, target: Target) -> None:
@@ -75,7 +75,7 @@ class Pipe:
         # ignored.
         self._round = 0
         self._bytes = 0  # sent in this round and not answered
-        self._told = NO_BLOCK  # the LAC that the member was told last
+        self.told_lac = NO_BLOCK  # the LAC that the member was told last
         self._tries = 0
 
     # --- sending ---
@@ -106,15 +106,15 @@ class Pipe:
             told = partial(self._replied, link, self._round, len(buffer))
             link.call(request, buffer, timeout_ms=REPLY_MS, told=told)
             self._bytes += len(buffer)
-            self._told = pipeline.lac
+            self.told_lac = pipeline.lac
             self._next += 1
 
     def tell(self) -> None:
         """Tell the member the LAC, if no block did."""
         link, lac = self.peer.link, self._owner.pipeline.lac
-        if link is not None and not self.is_lost and lac > self._told:
+        if link is not None and not self.is_lost and lac > self.told_lac:
             link.post(Advance(target=self.target, lac=lac))
-            self._told = lac
+            self.told_lac = lac
 
     def stop(self) -> None:
         """Send nothing any more. Idempotent."""
@@ -211,7 +211,7 @@ class Pipe:
             self._owner.lose(self, has_forgotten=True)
             return
         self._rewind()
-        self._told = NO_BLOCK
+        self.told_lac = NO_BLOCK
         self.pump()
         self._owner.linked(self)
 

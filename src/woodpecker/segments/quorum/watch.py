@@ -166,6 +166,16 @@ class Watch:
         if self._teller is None:
             self._arm_teller(TELL_MS)
 
+    def told(self, writer: Writer) -> None:
+        """Cancel ``tell_soon``, because a block has carried the LAC to all of the writer's replicas.
+
+        Otherwise the timer would interrupt the wait for that block's responses.
+        """
+        self._to_tell.pop(writer, None)
+        if self._teller is not None and not self._to_tell:
+            self._teller.cancel()
+            self._teller = None
+
     def _arm_teller(self, pause_ms: float) -> None:
         loop = asyncio.get_running_loop()
         self._teller = loop.call_later(pause_ms / 1000, self._tell, pause_ms)

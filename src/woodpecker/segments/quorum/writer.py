@@ -193,6 +193,11 @@ class QuorumSegmentWriter:
         self._total_bytes += size
         self._watch.begin_work(self)
         self._advance(rules.Submit(number=header.number))
+        for pipe in self._pipes:
+            if pipe.told_lac < self.pipeline.lac:
+                break
+        else:
+            self._watch.told(self)
         if len(self._pipes) == 2 and self._total_bytes >= SMALL_SEGMENT_BYTES:
             self._is_leaving = True
         return future

@@ -61,6 +61,7 @@ class Watched:
     """A responder that counts what is refused, and why."""
 
     def __init__(self, responder: Responder, seen: Counter[str]) -> None:
+        self.is_last = responder.is_last
         self._responder = responder
         self._seen = seen
 
