@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
@@ -21,6 +24,7 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 
 MOST_KNOWN = 100_000
+LOOKED_UP_AT_ONCE = 32
 
 
 class _Led:
@@ -73,11 +77,11 @@ class LedPartitions:
             if found is not None and found.is_configured:
                 return found
         try:
-            record = await self._record(topic, index)
-            known = _Known(record.vcid, record.pchannel, record.epoch)
-            if len(self._known) >= MOST_KNOWN:
-                self._known.clear()
-            self._known[topic, index] = known
+            if known is None or not self._is_served(known):
+                is_new = known is None
+                known = await self._look_up(topic, index)
+                if is_new:
+                    await self._look_up_others(topic, known.pchannel)
             partition = self._find(known) or await self._open_partition(known)
             await self._configure(partition, topic, self._led[known.pchannel])
             return partition
@@ -85,6 +89,37 @@ class LedPartitions:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
             raise refused_by(error) from error
+
+    async def _look_up(self, topic: str, index: int) -> _Known:
+        record = await self._record(topic, index)
+        if len(self._known) >= MOST_KNOWN:
+            self._known.clear()
+        known = self._known[topic, index] = _Known(record.vcid, record.pchannel, record.epoch)
+        return known
+
+    async def _look_up_others(self, topic: str, pchannel: str) -> None:
+        """Look up more partitions of a topic at once, if another one is already open.
+
+        A client opens its partitions one after the other, and each read of a bucket takes long.
+        """
+
+        async def attempt(index: int) -> None:
+            # The request for that partition will meet the error again, and report it.
+            with suppress(Refused, WoodpeckerError):
+                await self._look_up(topic, index)
+
+        led = self._led.get(pchannel)
+        if led is not None and topic in led.topics:
+            indexes = range(led.topics[topic][0].partitions)
+            unknown = (index for index in indexes if (topic, index) not in self._known)
+            await asyncio.gather(*map(attempt, islice(unknown, LOOKED_UP_AT_ONCE)))
+
+    def _is_served(self, known: _Known) -> bool:
+        """Return whether the channel exists here. A vcid is never reused, so it is still the same."""
+        try:
+            return _is_there(self._node.leader_of(known.pchannel), known.vcid)
+        except refusals.Refused:
+            return False
 
     async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
         """Give a partition the settings of its topic.
