@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from woodpecker.core.ids import MAX_NAME_CHARS
+from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
@@ -325,12 +326,15 @@ class Partition(Protocol):
         would send it again out of order, or not at all, so the caller waits instead.
         """
 
-    async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:
+    async def fetch(
+        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None
+    ) -> Fetched:
         """Return up to ``max_bytes`` of batches, starting with the one that holds ``offset``.
 
         The first batch is returned even if it is larger. At the end of the partition the result is
         empty and comes at once. ``wait_ms`` only limits the search for older data in the log. If it
-        runs out, the result is empty and the next fetch resumes the search.
+        runs out, the result is empty and the next fetch resumes the search. The result is also
+        empty if ``pace`` lets the client's other partitions catch up first.
 
         Raises:
             Refused: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.

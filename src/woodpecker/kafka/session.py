@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
@@ -31,6 +32,7 @@ class Session:
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
         on_close: Is called when the connection has ended, to release what it holds.
+        pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
         idle_partitions: The Fetch responses for partitions that have not changed.
         early: The first batch that was refused because its partition was not served here yet. It
@@ -52,6 +54,7 @@ class Session:
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     on_close: Callable[[], None] = lambda: None
+    pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)
     idle_partitions: IdlePartitions = field(default_factory=IdlePartitions)
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

@@ -68,7 +68,7 @@ class MemoryPartition:
     def throttle_ms(self):
         return 0
 
-    async def fetch(self, offset, max_bytes, wait_ms):
+    async def fetch(self, offset, max_bytes, wait_ms, pace=None):
         if not self.start <= offset <= self.end:
             raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")
         found: list[StoredBatch] = []

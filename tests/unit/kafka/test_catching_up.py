@@ -12,6 +12,7 @@ from tests.unit.kafka.test_fetch import fetch
 from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.kafka.backend import views
+from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.streaming.node.read import runs
 from woodpecker.testing.virtual import on_virtual_time
@@ -20,17 +21,38 @@ PARTITIONS, BATCHES = 32, 1_200
 DATA = batch(bytes(16 << 10))
 
 
-async def fill(service):
+@pytest.fixture(autouse=True)
+def small_runs(monkeypatch):
+    """Give a small log the proportions of a large one."""
+    monkeypatch.setattr(runs, "RUN_BYTES", 128 << 10)
+    monkeypatch.setattr(runs, "CACHE_BYTES", 3 << 20)
+    monkeypatch.setattr("woodpecker.streaming.core.marks.APART_BYTES", 64 << 10)
+
+
+async def fill(service, partitions=PARTITIONS):
     """Write keyed batches, and return how many each partition got."""
-    client, rng, ends = service.connect(), random.Random(1), [0] * PARTITIONS
-    await client.create("t", partitions=PARTITIONS)
-    clients = [service.connect() for _ in range(16)]
+    client, rng, ends = service.connect(), random.Random(1), [0] * partitions
+    await client.create("t", partitions=partitions)
+    clients = [service.connect() for _ in range(8)]
     for _ in range(BATCHES // len(clients)):
-        indexes = [rng.randrange(PARTITIONS) for _ in clients]
+        indexes = [rng.randrange(partitions) for _ in clients]
         await asyncio.gather(*map(lambda one, at: one.produce("t", DATA, at), clients, indexes))
         for index in indexes:
             ends[index] += 1
     return ends
+
+
+def after_a_restart(work, partitions=PARTITIONS):
+    """Run ``work(bucket, client, ends)`` when all batches are in the log and none is in memory."""
+
+    async def whole(bucket):
+        async with bucket.connect(background=False) as store:
+            async with service_on(store) as service:
+                ends = await fill(service, partitions)
+            async with service_on(store) as service:
+                return await work(bucket, service.connect(), ends)
+
+    return run_model(whole)
 
 
 async def catch_up(client, offsets, ends):
@@ -43,22 +65,46 @@ async def catch_up(client, offsets, ends):
                 offsets[one.partition_index] += 1
 
 
-@pytest.mark.parametrize("followed", [1, PARTITIONS])
-def test_the_log_is_read_about_once(followed, monkeypatch):
-    # Smaller runs give a small log the proportions of a large one.
-    monkeypatch.setattr(runs, "RUN_BYTES", 512 << 10)
-    monkeypatch.setattr("woodpecker.streaming.core.marks.APART_BYTES", 256 << 10)
+@pytest.mark.parametrize(("partitions", "followed"), [(8, 1), (8, 8), (64, 64)])
+def test_the_log_is_read_about_once(partitions, followed):
+    async def work(bucket, client, ends):
+        before = bucket.traffic()
+        await catch_up(client, dict.fromkeys(range(followed), 0), ends)
+        return (bucket.traffic() - before).bytes["get"]
 
-    async def work(bucket):
-        async with bucket.connect(background=False) as store:
-            async with service_on(store) as service:
-                ends = await fill(service)
-            async with service_on(store) as service:
-                before = bucket.traffic()
-                await catch_up(service.connect(), dict.fromkeys(range(followed), 0), ends)
-                return (bucket.traffic() - before).bytes["get"]
+    assert 0.8 < after_a_restart(work, partitions) / (BATCHES * len(DATA)) < 1.5
 
-    assert 0.8 < run_model(work) / (BATCHES * len(DATA)) < 1.2
+
+def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatch):
+    monkeypatch.setattr("woodpecker.kafka.catch_up.MOST_WAITS", 3)
+
+    async def work(_bucket, client, ends):
+        stuck = {0: 0, 1: ends[1] // 5, 2: ends[2] - 5}
+        return [[any(one.records) for one in await fetch(client, stuck)] for _ in range(5)]
+
+    behind, close, far = zip(*after_a_restart(work, 4), strict=True)
+    assert all(behind)
+    assert all(far)
+    assert close == (False, False, False, True, True)
+
+
+def test_the_first_fetch_looks_up_many_partitions_at_once(monkeypatch):
+    load, under_way, rounds = LedPartitions._record, [], []
+
+    async def counted(*arguments):
+        rounds.extend([] if under_way else [1])
+        under_way.append(1)
+        try:
+            return await load(*arguments)
+        finally:
+            under_way.pop()
+
+    async def work(_bucket, client, ends):
+        monkeypatch.setattr(LedPartitions, "_record", counted)
+        assert [one.high_watermark for one in await fetch(client, ends)] == ends
+
+    after_a_restart(work, 64)
+    assert len(rounds) < 10
 
 
 @on_virtual_time

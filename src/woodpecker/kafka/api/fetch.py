@@ -135,6 +135,7 @@ class _FetchPoll:
     async def run(self, topics: Sequence[_Topic]) -> None:
         """Read what has changed, and do so again after each change during the wait."""
         cache = self._cache
+        self._context.session.pace.begin_fetch()
         while True:
             cache.changed.clear()
             cache.revalidate(self._version)
@@ -194,9 +195,8 @@ class _FetchPoll:
         _check_epoch(asked, partition.leader_epoch)
         watched = self._cache.watch(topic.name, index, partition)
         left_ms = max(self._deadline - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-        found = await partition.fetch(
-            asked.fetch_offset, min(asked.partition_max_bytes, room), int(left_ms)
-        )
+        most = min(asked.partition_max_bytes, room)
+        found = await partition.fetch(asked.fetch_offset, most, int(left_ms), context.session.pace)
         watched.at_end = Fetched(batches=(), start=found.start, end=found.end)
         if asked.fetch_offset == found.end:
             self._remember(topic, position, watched)

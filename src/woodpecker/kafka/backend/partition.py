@@ -14,6 +14,7 @@ from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.offset_locator import OffsetLocator
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import View
+from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import (
     BatchRules,
     Connection,
@@ -106,7 +107,9 @@ class LedPartition:
         """Wake all waiting fetches, because the term has ended or the channel was deleted."""
         self._view.close()
 
-    async def fetch(self, offset: int, max_bytes: int, wait_ms: int) -> Fetched:
+    async def fetch(
+        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None
+    ) -> Fetched:
         """Return batches, starting with the one that holds ``offset``. Raises: Refused."""
         self._check()
         try:
@@ -118,7 +121,7 @@ class LedPartition:
                     raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
             found = Found(next=offset, max_bytes=max_bytes)
             if not await self._fetcher.at_tail(found) and not found.batches:
-                await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms)
+                await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
             self._leader.counts.delivered(sum(batch.count for batch in found.batches))
             if not found.batches:
                 self._leader.check_ownership_if_stale()
@@ -130,9 +133,13 @@ class LedPartition:
             raise refused_by(error) from error
         return Fetched(batches=found.batches, start=start, end=self._view.end)
 
-    async def _from_log(self, found: Found, until_ms: float) -> None:
+    async def _from_log(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
         place = await self._locator.of_offset(found.next)
         place = max(place, self._view.place_of(found.next))
+        leader, seq = self._leader, place[0]
+        is_cold = leader.tail.attach(seq) is None
+        if pace and is_cold and not pace.may_read(leader.name, self.vcid, seq, leader.runs.span):
+            return
         place = await self._fetcher.from_log(found, place, until_ms)
         self._view.remember(found.next, place)
 

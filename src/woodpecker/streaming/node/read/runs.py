@@ -101,7 +101,7 @@ class Runs:
         self._number = budget.join(self)
         self._kept: OrderedDict[int, Run] = OrderedDict()  # by first seq, least recently used first
         self._fetching: dict[int, asyncio.Task[Run]] = {}
-        self._span = ANY_SPAN  # the number of seqs in the most recently read run
+        self.span = ANY_SPAN  # the number of seqs in the most recently read run
         self._readers: OrderedDict[int, BatchReader] = OrderedDict()  # by the seq they read next
         self._turns = asyncio.Semaphore(FETCHES)
         self._is_closed = False
@@ -208,7 +208,7 @@ class Runs:
             return self._find(seq) or await self._read(seq, visible)
 
     def _is_near(self, first: int, seq: int) -> bool:
-        return seq - NEAR_RUNS * self._span < first < seq
+        return seq - NEAR_RUNS * self.span < first < seq
 
     def _fetch_before(self, seq: int) -> asyncio.Task[Run] | None:
         """Return a fetch in progress that will probably cover ``seq`` or come close to it."""
@@ -243,7 +243,7 @@ class Runs:
         except BaseException:
             await reader.aclose()
             raise
-        self._span = end - seq
+        self.span = end - seq
         await self._put_back(end, reader)
         content = sum(piece.size_bytes for piece in pieces)
         return Run(first=seq, end=end, pieces=pieces, size_bytes=size, content_bytes=content)
