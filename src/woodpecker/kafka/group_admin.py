@@ -41,10 +41,16 @@ EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 DEAD = "Dead"
 NO_COMMIT = -1
+NO_TOPIC = (
+    Error.UNKNOWN_TOPIC_OR_PARTITION,
+    Error.INVALID_TOPIC_EXCEPTION,
+    Error.TOPIC_AUTHORIZATION_FAILED,
+)
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
 Address = tuple[str, int]
 Place = tuple[str, int]  # topic, partition
+Leaders = dict[Place, Address | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -278,9 +284,7 @@ class GroupAdmin:
             is_of_topic = one.error_code == Error.TOPIC_AUTHORIZATION_FAILED
             _check(one.error_code, topic if is_of_topic else group)
 
-    async def _progress(
-        self, committed: dict[Place, int], leaders: dict[Place, Address]
-    ) -> list[Progress]:
+    async def _progress(self, committed: dict[Place, int], leaders: Leaders) -> list[Progress]:
         ends = await self._offsets(committed, LATEST, leaders)
         unread = [place for place, offset in committed.items() if offset == NO_COMMIT]
         begins = await self._offsets(unread, EARLIEST, leaders)
@@ -288,7 +292,8 @@ class GroupAdmin:
         for place, offset in sorted(committed.items()):
             first = max(begins.get(place, offset), 0)
             end = max(ends.get(place, offset), 0)
-            seconds = await self._age_s(leaders[place], place, first) if end > first else None
+            leader = leaders.get(place) if end > first else None
+            seconds = None if leader is None else await self._age_s(leader, place, first)
             topic, partition = place
             progress.append(
                 Progress(
@@ -302,30 +307,36 @@ class GroupAdmin:
             )
         return progress
 
-    async def _leaders(self, topics: Sequence[str] | set[str]) -> dict[Place, Address]:
-        """Return the leader's address for each partition that has a leader at the moment."""
+    async def _leaders(self, topics: Sequence[str] | set[str]) -> Leaders:
+        """Return the leader's address for each partition that exists, or None while it has none."""
         names = [MetadataTopic(name=topic) for topic in sorted(topics)]
         request = MetadataRequest(topics=names, allow_auto_topic_creation=False)
         answer = await self._ask(self._brokers[0], request)
+        for topic in answer.topics:
+            if topic.error_code not in NO_TOPIC:
+                _check(topic.error_code, topic.name)
         brokers = {one.node_id: (one.host, one.port) for one in answer.brokers}
         return {
-            (topic.name, one.partition_index): brokers[one.leader_id]
+            (topic.name, one.partition_index): brokers.get(one.leader_id)
             for topic in answer.topics
             for one in sorted(topic.partitions, key=lambda one: int(one.partition_index))
-            if one.leader_id in brokers
         }
 
     async def _offsets(
-        self, places: Sequence[Place] | dict[Place, int], time: int, leaders: dict[Place, Address]
+        self, places: Sequence[Place] | dict[Place, int], time: int, leaders: Leaders
     ) -> dict[Place, int]:
         """Return each partition's first offset at or after ``time``, or -1 if there is none."""
         asked: dict[Address, dict[str, list[ListOffsetsPartition]]] = defaultdict(
             lambda: defaultdict(list)
         )
         for place in places:
-            if place in leaders:
-                one = ListOffsetsPartition(partition_index=place[1], timestamp=time)
-                asked[leaders[place]][place[0]].append(one)
+            # A group may still have offsets in a topic that was deleted.
+            if place not in leaders:
+                continue
+            name, index = place
+            if (leader := leaders[place]) is None:
+                raise Unavailable(f"partition {index} of {name!r} has no leader now; try again")
+            asked[leader][name].append(ListOffsetsPartition(partition_index=index, timestamp=time))
         found = {}
         for leader, topics in asked.items():
             tables = [ListOffsetsTopic(name=name, partitions=of) for name, of in topics.items()]

@@ -1,0 +1,65 @@
+"""The administration of groups while a partition has no leader."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from woodpecker.errors import NotFound, Unavailable
+from woodpecker.kafka.group_admin import EARLIEST, GroupAdmin
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+
+
+@pytest.fixture
+async def admin(address, log):
+    """The group ``g`` has offsets in both partitions of the topic ``t``."""
+    await log.create("t", 2, {})
+    async with GroupAdmin([log.address]) as found:
+        await found.reset("g", "t", EARLIEST, None, None)
+        yield found
+
+
+def lose_second_leader(log):
+    find = log.find
+
+    async def without_leader(names):
+        return [
+            replace(
+                topic, partitions=(topic.partitions[0], replace(topic.partitions[1], leader=""))
+            )
+            for topic in await find(names)
+        ]
+
+    log.find = without_leader
+
+
+def lose_store(log):
+    async def refuse(_):
+        raise Refused(Error.LEADER_NOT_AVAILABLE, "the store does not answer")
+
+    log.find = refuse
+
+
+@pytest.mark.parametrize("lose", [lose_second_leader, lose_store])
+async def test_no_partition_is_left_out_of_a_reset(admin, log, lose):
+    lose(log)
+    with pytest.raises(Unavailable, match="try again"):
+        await admin.reset("g", "t", EARLIEST, None, None)
+
+
+async def test_no_partition_is_left_out_of_the_lag(admin, log):
+    lose_second_leader(log)
+    with pytest.raises(Unavailable, match="try again"):
+        await admin.describe("g")
+
+
+async def test_one_partition_can_be_reset_while_another_has_no_leader(admin, log):
+    lose_second_leader(log)
+    assert await admin.reset("g", "t", EARLIEST, None, 0) == {("t", 0): 0}
+
+
+async def test_a_missing_topic_is_not_found(admin):
+    with pytest.raises(NotFound, match="no topic 'other'"):
+        await admin.places("other", EARLIEST, None)
