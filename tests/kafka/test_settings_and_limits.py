@@ -25,6 +25,7 @@ async def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("limits")
     run(directory / "store", "log", "create", "first")
     run(directory / "store", "quota", "set", "slow.*", "--rate", "200kB/s")
+    run(directory / "store", "quota", "set", "single", "--consumers", "1")
     service = up(directory)
     service.argv += ["--kafka", "127.0.0.1:0"]
     try:
@@ -85,3 +86,21 @@ def test_a_message_above_the_size_of_a_request_gets_a_final_error(server):
     _, options = server
     reports = produce(options | {"message.max.bytes": 10**8}, "large", [bytes(33 << 20), b"next"])
     assert [error and error.code() for error, _ in reports] == [KafkaError.MSG_SIZE_TOO_LARGE, None]
+
+
+def test_a_consumer_above_the_quota_is_told_why_and_reads_once_there_is_room(server):
+    _, options = server
+    produce(options, "single", [b"a"])
+    first, second = [Consumer(options | {"group.id": name}) for name in ("first", "second")]
+    try:
+        first.assign([TopicPartition("single", 0, 0)])
+        assert first.poll(TIMEOUT_S).value() == b"a"
+        second.assign([TopicPartition("single", 0, 0)])
+        assert second.poll(TIMEOUT_S).error().code() == KafkaError.POLICY_VIOLATION
+        first.close()
+        while (message := second.poll(TIMEOUT_S)).error():
+            pass
+        assert message.value() == b"a"
+    finally:
+        first.close()
+        second.close()

@@ -157,6 +157,7 @@ class KafkaRole:
                 coordinator=coordinator,
                 brokers=brokers,
                 authorizer=member.authorizer,
+                quotas=member.node.quotas,
                 auto_create=settings.auto_create,
             )
         )
