@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
@@ -17,6 +17,7 @@ from woodpecker.bench.distant.flood import share_of_bare_puts
 from woodpecker.bench.distant.members import bill_against_one_log_each
 from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.figures import Slice, pair_ratio
+from woodpecker.bench.keyed.idle import idle_fetches
 from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.report import Row
@@ -128,10 +129,18 @@ async def _bill(_base: str, _plan: Plan, say: Say) -> Scores:
     return _named("three members (model)", {"bill": share})
 
 
+async def _kafka(base: str, plan: Plan, say: Say) -> Scores:
+    say("Fetch requests for idle partitions")
+    async with open_target(base) as target:
+        share = await idle_fetches(target, replace(plan, seconds=plan.seconds / 2))
+    return _named("kafka", {"many idle partitions": share})
+
+
 PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _file,
     _object,
     _quorum,
+    _kafka,
     _distant,
     _bill,
 )

@@ -75,7 +75,7 @@ async def test_the_real_parts_find_scores_between_nothing_and_the_limit(tmp_path
     monkeypatch.setattr(guard, "READ_BYTES", 4 << 20)
     scores = await guard.run(str(tmp_path), {}, quiet, plan=Plan(pairs=1, seconds=0.03))
     kinds = {name.partition(":")[0] for name in scores}
-    assert kinds == {"file", "object", "quorum"}
-    assert len(scores) == 9
+    assert kinds >= {"file", "object", "quorum", "kafka"}
+    assert len(kinds) == len(guard.PARTS)
     assert all(0 < score <= 1 for score in scores.values())
     assert list(tmp_path.iterdir()) == []

@@ -31,7 +31,8 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
         },
         clients=CLIENTS,
         warm_up_s=6.25 * plan.seconds,
-        peer_warm_up_s=25 * plan.seconds,
+        # After a shorter time, Kafka's JVM is still compiling.
+        peer_warm_up_s=50 * plan.seconds,
     )
     async with open_target(base) as target:
         return [row for one in await compare(target, wanted, say) for row in _rows(one)]
