@@ -77,7 +77,9 @@ class Quota(Feature):
     RATE = 10_000
 
     def provision(self, day):
-        day.shell.run("quota", "set", "shop.*", "--rate", f"{self.RATE}B/s", "--channels", "2")
+        # Each partition counts as a channel, so the topic and its neighbour just fit.
+        limits = f"--rate={self.RATE}B/s", f"--channels={day.topic.partitions + 1}"
+        day.shell.run("quota", "set", "shop.*", *limits)
 
     def check(self, day):
         with refused(Reason.QUOTA):
