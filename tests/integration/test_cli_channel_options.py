@@ -170,3 +170,8 @@ def test_what_exist_ok_leaves_as_it_is_is_named(cli):
     said = cli("channel", "create", "plain", "--exist-ok", *options).stderr
     named = {line.split()[1] for line in said.splitlines()}
     assert named == {word for word in options if word.startswith("--")}
+
+
+@pytest.mark.parametrize("command", ["channel create many --partitions", "assignment add"])
+def test_a_number_that_the_protocol_cannot_carry_is_one_line(cli, command):
+    assert "out of range" in cli.fails(3, *command.split(), "9" * 20)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import gc
+import io
 import logging
 import os
+import sys
 from typing import Annotated, Any
 
 import typer
@@ -97,6 +99,9 @@ def _globals(
     ] = False,
 ) -> None:
     Debug.on = debug
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        # A name that the terminal cannot show must not fail a command that has done its work.
+        sys.stdout.reconfigure(errors="backslashreplace")
     assert logging.lastResort is not None
     logging.getLogger("woodpecker").addHandler(logging.lastResort)  # warnings go to stderr
     ctx.obj = Session({"store": store, "metadata": metadata, "buffer": buffer, "output": output})

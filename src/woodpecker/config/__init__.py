@@ -21,7 +21,7 @@ from woodpecker.config.table import PREFIX, SETTINGS, Setting, Value, bounds_tex
 from woodpecker.core.amounts import other_forms, whole_number
 from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, make_options
-from woodpecker.core.text import decode_text, setting_of
+from woodpecker.core.text import decode_text, named, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded, home_of
 from woodpecker.storage.url import nearest
@@ -160,10 +160,12 @@ def _find_file(environ: Mapping[str, str], cwd: Path) -> Path | None:
 
 
 def _from_file(path: Path) -> dict[str, Chosen]:
+    text = ""
     try:
-        tables = tomllib.loads(decode_text(_small_file(path), str(path)))
+        text = decode_text(_small_file(path), str(path))
+        tables = tomllib.loads(text)
     except (OSError, ValueError) as error:
-        why = "a number is too long" if "int_max_str" in str(error) else error
+        why = "a number is too long" if "int_max_str" in str(error) else _explained(error, text)
         raise InvalidRequest(f"{path} cannot be read as TOML: {why}") from None
     except RecursionError:
         raise InvalidRequest(f"{path} cannot be read as TOML: it is nested too deeply") from None
@@ -177,6 +179,14 @@ def _from_file(path: Path) -> dict[str, Chosen]:
         name: Chosen(value=_checked(name, value, str(path)), source=str(path), rank=2)
         for name, value in found.items()
     }
+
+
+def _explained(error: Exception, text: str) -> str:
+    """Add the character at which the parser stopped, if it is one that an editor hides or disguises."""
+    at = re.search(r"line (\d+), column (\d+)", str(error))
+    lines = text.replace("\r\n", "\n").split("\n")
+    found = "" if at is None else lines[int(at[1]) - 1][int(at[2]) - 1 :][:1]
+    return str(error) if found.isascii() and found.isprintable() else f"{error}: {named(found)}"
 
 
 def _small_file(path: Path) -> bytes:

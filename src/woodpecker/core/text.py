@@ -7,6 +7,7 @@ refused, with its place. What a log keeps as bytes never comes here.
 from __future__ import annotations
 
 import codecs
+import unicodedata
 
 from woodpecker.errors import InvalidRequest
 
@@ -90,6 +91,12 @@ def visible(text: str) -> str:
     return "".join(
         c if c.isprintable() or c in "\n\t" else c.encode("unicode_escape").decode() for c in text
     )
+
+
+def named(character: str) -> str:
+    """Show a character that a parser did not expect. One that looks like another gets its name."""
+    name = "" if character.isascii() else unicodedata.name(character, "").lower()
+    return f"{character!r} ({name})" if name else repr(character)
 
 
 def one_line(text: str) -> str:

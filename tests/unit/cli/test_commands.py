@@ -43,7 +43,10 @@ def test_append_then_read_gives_the_same_bytes(
     cli: Cli, tmp_path: Path, data: bytes, form: tuple[str, ...]
 ) -> None:
     cli.ok("log", "create", "x")
-    done = cli.append("x", data, tmp_path, "--format", *form)
+    (tmp_path / "input").write_bytes(data)
+    done = json.loads(
+        cli("-o", "json", "append", "x", str(tmp_path / "input"), "--format", *form).stdout
+    )
     assert cli.ok("read", "x", "--format", form[0]) == data
     count = len(data.splitlines()) if form == ("lines",) and b"\r" not in data else done["count"]
     if form == ("lines",) and data.isascii() and b"\r" not in data:

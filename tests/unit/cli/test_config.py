@@ -111,6 +111,8 @@ def test_every_log_option_is_a_setting_with_bounds() -> None:
         ("[streaming]\naddress = ['a:1', 2]", "must be text"),
         ("store = '$HOME/wp'", "store contains $HOME"),
         ("[logstore]\ndir = '${DATA}/journal'", "logstore.dir contains ${DATA}"),
+        ("store =\u00a0'/x'", "(no-break space)"),
+        ("\nstore = \u201c/x\u201d", "(left double quotation mark)"),
         ("log = 3", "unknown setting 'log'"),
         ("store = ", "cannot be read as TOML"),
         ("store = '/a'\nstore = '/b'", "cannot be read as TOML"),

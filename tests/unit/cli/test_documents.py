@@ -128,6 +128,9 @@ def test_one_number_is_one_key() -> None:
         (b'{"id":"a","value":-Infinity}', "not JSON"),
         (b'{"id":"gr\xfcn"}', "0xfc is not UTF-8"),
         (b'{"id":"a",}', "trailing comma"),
+        ('{"id":\u00a0"a"}'.encode(), "no-break space"),
+        (b"# an export", "'#'"),
+        (b'{"id":"a"}\r{"id":"b"}', "with a line feed"),
         (b'{"ID":"a"}', "with the field 'id'"),
     ],
 )

@@ -200,10 +200,12 @@ def test_append_says_how_many_timestamps_it_changed(cli, policy, changed, said):
 
 
 @pytest.mark.parametrize(
-    ("encoding", "said"), [("utf-16", "UTF-16"), ("utf-8-sig", "byte-order mark")]
-)
-def test_lines_keep_a_byte_order_mark_and_say_so(cli, encoding, said):
-    Path("lines").write_text("a\nb\n", encoding=encoding)
+    ("encoding", "end", "said"),
+    [("utf-16", "\n", "UTF-16"), ("utf-8-sig", "\n", "byte-order mark"),
+     ("utf-8", "\r\n", "carriage returns"), ("utf-8", "\r", "carriage returns")],
+)  # fmt: skip
+def test_lines_keep_what_an_editor_added_and_say_so(cli, encoding, end, said):
+    Path("lines").write_text("a\nb\n", encoding=encoding, newline=end)
     cli.ok("log", "create", "x")
     assert said in cli("append", "x", "lines").stderr
     assert cli.ok("read", "x") == Path("lines").read_bytes()
@@ -217,3 +219,18 @@ def test_a_new_cursor_is_announced(cli):
         True,
         False,
     ]
+
+
+def test_verify_says_that_it_was_sent_beyond_the_end(cli):
+    cli.ok("log", "create", "x")
+    assert (
+        "--from 20261220 is a seq beyond" in cli("log", "verify", "x", "--from", "20261220").stderr
+    )
+
+
+def test_paths_that_are_not_utf_8(cli):
+    cli.ok("log", "create", "x")
+    assert cli.ok("export", "x", "\udce4").startswith(b"log x is in \\udce4")
+    assert "not UTF-8" in cli.fails(3, "log", "create", "x", "--store", "s\udce4")
+    assert "not UTF-8" in cli.fails(3, "-o", "json", "config", "explain", "--store", "s\udce4")
+    assert [path.name for path in Path().iterdir()] == ["\udce4"]

@@ -6,7 +6,7 @@ import os
 import re
 from dataclasses import replace
 from pathlib import Path
-from urllib.parse import urlsplit, urlunsplit
+from urllib.parse import unquote, urlsplit, urlunsplit
 
 from woodpecker.core.text import setting_of
 from woodpecker.errors import InvalidRequest
@@ -26,7 +26,7 @@ def is_address(text: str) -> bool:
 def as_url(url: str | os.PathLike[str]) -> str:
     """Normalise a URL, repairing missing slashes. A path becomes a ``file://`` URL.
 
-    Raises: InvalidRequest: it is a network address without a scheme.
+    Raises: InvalidRequest: it is a network address without a scheme, or a path that is not UTF-8.
     """
     text = os.fspath(url)
     if isinstance(url, str):
@@ -42,7 +42,14 @@ def as_url(url: str | os.PathLike[str]) -> str:
             text = f"{found[1]}:{slashes}{text[found.end() :]}"
     if "://" in text:
         return text
-    return expanded(text).absolute().as_uri()
+    uri = expanded(text).absolute().as_uri()
+    # Earlier versions replaced such bytes, and a store that they made there must still open.
+    if (
+        unquote(uri) != unquote(uri, errors="surrogateescape")
+        and not Path(unquote(urlsplit(uri).path)).exists()
+    ):
+        raise InvalidRequest(f"the path of {uri} is not UTF-8: choose another directory")
+    return uri
 
 
 def public_store_url(url: str | os.PathLike[str]) -> str:

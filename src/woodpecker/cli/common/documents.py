@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from woodpecker.core.ids import MAX_PAYLOAD_BYTES
-from woodpecker.core.text import Utf8
+from woodpecker.core.text import Utf8, named
 from woodpecker.errors import InvalidRequest
 
 LONGEST_BYTES = 2 * MAX_PAYLOAD_BYTES  # the largest payload in base64, with room for the rest
@@ -43,8 +43,15 @@ def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
         raise ValueError(f"the byte 0x{wrong:02x} is not UTF-8; save the input as UTF-8") from None
     except ValueError as error:
         at = _AT_BYTE.search(str(error))
-        if at is not None and (word := _NOT_A_NUMBER.match(data, int(at[1]))):
+        if at is None:
+            raise
+        place = int(at[1])
+        if word := _NOT_A_NUMBER.match(data, place):
             raise ValueError(f"JSON has no {word[0].decode()} {at[0]}; write null") from None
+        if "invalid character" in str(error) and (rest := data[place : place + 4]):
+            raise ValueError(f"{error}: {named(rest.decode(errors='replace')[0])}") from None
+        if "trailing characters" in str(error):
+            raise ValueError(f"{error}; end each document with a line feed") from None
         raise
 
 

@@ -77,6 +77,9 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
             traceback.print_exc()
         code = TERMINATED if isinstance(error, Terminated) else INTERRUPTED
         raise typer.Exit(code) from None
+    except UnicodeEncodeError as error:
+        _say(f"invalid_request: an argument or a variable is not UTF-8: {error}")
+        raise typer.Exit(CODES["invalid_request"]) from None
     except OSError as error:
         _say(f"error: {_one_line(error)}")
         raise typer.Exit(INTERNAL) from None

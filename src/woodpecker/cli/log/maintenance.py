@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json
+from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 
@@ -107,6 +107,10 @@ def verify(
 
     async def work(log: Log) -> None:
         report = await log.verify(start, end, repair=repair)
+        tail = await log.tail() if start or end else 0
+        for flag, seq in (("--from", start), ("--to", end)):
+            if seq is not None and seq > tail:
+                warn(f"{flag} {seq} is a seq beyond the end of the log, which is {tail}")
         if session.is_json:
             print_json(report)
             return

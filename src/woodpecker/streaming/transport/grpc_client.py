@@ -27,7 +27,7 @@ from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport import direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_access import client_credentials
-from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod
+from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod, invalid
 from woodpecker.streaming.transport.grpc_identity import Identity
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import cause_of, refusal_of
@@ -198,6 +198,10 @@ class GrpcEndpoint:
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         method = UNARY[type(request)]
         what = f"{type(request).__name__} to {self.address}"
+        try:
+            message = method.encode_request(request)
+        except ValueError as error:  # for example, a number that does not fit in its field
+            raise invalid(f"{what} cannot be sent: {error}") from None
         channel = self._dialer.channel(self.address)
         start_ms = self._dialer.runtime.monotonic_ms()
         unary: Any = channel.unary_unary(
@@ -210,7 +214,7 @@ class GrpcEndpoint:
             await self._connect(channel, what, timeout_ms)
             left_ms = timeout_ms - (self._dialer.runtime.monotonic_ms() - start_ms)
             call = unary(
-                method.encode_request(request),
+                message,
                 metadata=identity.headers(self.address, method.path),
                 timeout=max(left_ms, 1) / 1000,
             )
