@@ -69,6 +69,8 @@ class MetadataStore(Protocol):
     ) -> Sequence[Record]:
         """Up to ``limit`` records under ``prefix`` with keys after ``start_after``, sorted by key.
 
+        Fewer than ``limit`` are returned only if there are no more.
+
         Raises: Unavailable.
         """
 

@@ -10,6 +10,7 @@ from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.testing.virtual import on_virtual_time
 
 TRIP_MS = 30
@@ -112,3 +113,21 @@ async def test_topics_that_are_created_together_use_a_quota_up_exactly(within):
         codes = sorted(one.error_code for one in answer.topics)
         assert codes == [Error.NONE] * 70 + [Error.POLICY_VIOLATION] * 30
         assert len(await service.native.list_channels()) == 71
+
+
+@on_virtual_time
+async def test_channels_are_listed_once_to_delete_a_topic_and_never_to_create_one(monkeypatch):
+    """In a bucket, each listing goes through the names of all channels."""
+    prefixes, listed = [], MemoryMetadata.list
+
+    async def counted(store, prefix, **more):
+        prefixes.append(prefix)
+        return await listed(store, prefix, **more)
+
+    async with a_service() as service:
+        client = service.connect()
+        monkeypatch.setattr(MemoryMetadata, "list", counted)
+        await client.create("t", partitions=3)
+        assert prefixes.count(f"{VCHANNELS.prefix}t:") == 0
+        await client.ask(api.DeleteTopicsRequest(topic_names=["t"], timeout_ms=30_000))
+        assert prefixes.count(f"{VCHANNELS.prefix}t:") == 1

@@ -6,7 +6,7 @@ Each is a channel of its own, named ``<topic>:<number>``, whose record names the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 
@@ -18,7 +18,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.metadata.store import PAGE_COUNT, StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 
 MOST_PARTITIONS = 10_000
@@ -62,8 +62,10 @@ class Partitions:
             text = f"{count} partitions: give 1 to {MOST_PARTITIONS}"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         check_name(partition_name(topic, count - 1), "channel")
-        wanted = {partition_name(topic, index) for index in range(1, count)}
-        for record in await self._named(topic) if wanted else ():
+        wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
+        # A bucket lists the records of all channels to find those with one prefix.
+        is_few = count <= MADE_AT_ONCE
+        for record in await (self._loaded(wanted) if is_few else self._named(topic)):
             if record.name in wanted and record.topic != topic:
                 raise _taken(record.name, topic)
 
@@ -118,12 +120,19 @@ class Partitions:
         """Delete them all."""
         await in_waves(self._delete, await self.of(topic), MADE_AT_ONCE)
 
+    async def _loaded(self, names: Iterable[str]) -> list[VchannelRecord]:
+        """Return the records of those of the channels that exist."""
+        found = await in_waves(self._records.load, map(VCHANNELS.key, names), MADE_AT_ONCE)
+        return [one.record for one in found if one.record and one.record.state is not Life.DELETED]
+
     async def _named(self, topic: str) -> list[VchannelRecord]:
         """Channels whose names begin as those of partitions do."""
         found: list[VchannelRecord] = []
         prefix, start_after = f"{topic}:", ""
         while page := await self._records.page(VCHANNELS, prefix=prefix, start_after=start_after):
             found += [item.record for item in page if item.record.state is not Life.DELETED]
+            if len(page) < PAGE_COUNT:
+                break
             start_after = page[-1].record.name
         return found
 
