@@ -9,6 +9,8 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.servers import started
 from woodpecker.errors import AlreadyExists, InvalidRequest
+from woodpecker.storage.base import WideStream
+from woodpecker.storage.cloud_stream import PART_BYTES
 
 
 async def test_requests_pass_the_delay_unchanged_and_are_counted(monkeypatch):
@@ -34,3 +36,20 @@ async def test_a_directory_cannot_be_delayed(tmp_path):
     with pytest.raises(InvalidRequest, match="--server localbucket"):
         async with delayed(str(tmp_path), Distance()):
             pass
+
+
+async def test_a_wide_upload_arrives_whole_and_its_parts_are_counted(monkeypatch):
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "any")
+    chunks = [os.urandom(PART_BYTES) for _ in range(6)]
+
+    async def parts():
+        for chunk in chunks:
+            yield chunk
+
+    async with started("localbucket") as place, delayed(place.storage, Distance(put_ms=5)) as far:
+        objects = open_objects(far.url)
+        await objects.write_stream("sealed", WideStream(parts(), 6 * PART_BYTES))
+        assert (await objects.get("sealed"))[0] == b"".join(chunks)
+        await objects.close()
+        assert (await far.traffic()).requests["put"] == 1 + 6 + 1

@@ -6,6 +6,7 @@ synced, conditions of overwriting are ignored: good for measuring clients, for n
 
 from __future__ import annotations
 
+import socketserver
 from http import HTTPStatus
 from xml.etree import ElementTree as ET
 from xml.sax.saxutils import escape
@@ -40,4 +41,6 @@ class Handler(localbucket.S3Handler):  # type: ignore[misc]  # it comes without 
 
 if __name__ == "__main__":
     localbucket.S3Handler = Handler
+    # With the default of 5, the connections of a wide window wait a second for their SYN to be repeated.
+    socketserver.TCPServer.request_queue_size = 1024
     localbucket.main()

@@ -29,6 +29,7 @@ PARTS = (
     "bulk",
     "channel",
     "keyed",
+    "distant",
     "distant_kafka",
     "bill",
     "workers",

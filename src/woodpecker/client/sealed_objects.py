@@ -31,6 +31,7 @@ from woodpecker.segments.read_ahead import ReadAhead
 from woodpecker.storage.base import ObjectStore
 
 TAIL_GUESS_BYTES = 64 << 10
+RANGE_BYTES = 8 << 20  # when ranges are read one by one
 # A read costs no money there, and appends wait while a range is checked.
 LOCAL_RANGE_BYTES = 1 << 20
 
@@ -104,9 +105,12 @@ async def check_sealed(
     tail = await read_tail(objects, key)
     checksum = Checksum()
     scan = ChainScan(log_id, segment, f"segment {segment.id}")
-    is_local = objects.local_path(key) is not None
-    loads = _ranges(objects, key, tail, LOCAL_RANGE_BYTES if is_local else REQUEST_BYTES)
-    ranges = _one_by_one(loads) if ahead is None or is_local else ahead.in_order(loads)
+    if objects.local_path(key) is not None:
+        ranges = _one_by_one(_ranges(objects, key, tail, LOCAL_RANGE_BYTES))
+    elif ahead is None:
+        ranges = _one_by_one(_ranges(objects, key, tail, RANGE_BYTES))
+    else:
+        ranges = ahead.in_order(_ranges(objects, key, tail, REQUEST_BYTES))
     async with closing(ranges):
         async for first, offset, data in ranges:
             checksum.update(data)

@@ -24,6 +24,7 @@ from woodpecker.core.transitions import check
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.observability.names import Event, Span
 from woodpecker.segments.prefetch import closing
+from woodpecker.segments.read_ahead import ReadAhead
 
 MOVED_TRIES = 8  # re-reads of the manifest without any progress
 
@@ -192,7 +193,12 @@ class _Walk:
         assert sealed is not None and self._register is not None
         objects = self._env.objects_of(manifest, segment)
         found = await check_sealed(
-            objects, sealed.key, manifest.log_id, segment, on_block=self._on_block
+            objects,
+            sealed.key,
+            manifest.log_id,
+            segment,
+            on_block=self._on_block,
+            ahead=ReadAhead(self._env.runtime),
         )
         where = f"{objects.url}/{sealed.key}"
         if found.sealed != sealed:

@@ -21,7 +21,7 @@ LEAST_SLOTS, USUAL_SLOTS = 2, 8
 MOST_WRITING_SLOTS, MOST_READING_SLOTS = 64, 112
 
 # A request has waited for the link if it took this many times as long as the fastest, or this long.
-CROWDED_FACTOR, CROWDED_MS = 3.0, 1_000.0
+CROWDED_FACTOR, CROWDED_MS = 4.0, 1_000.0
 # On a link this slow, even the usual window would bring requests close to their timeouts.
 SLOW_MS = 4_000.0
 # The fastest latency is forgotten by this factor per request, in case the path has become longer.

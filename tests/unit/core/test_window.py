@@ -32,7 +32,7 @@ def test_only_large_requests_that_the_window_limits_widen_it():
 
 
 def test_it_narrows_when_requests_queue_or_it_is_not_used_but_not_for_stragglers():
-    assert voted(WIDE, [500] * 112).slots == 8
+    assert voted(WIDE, [700] * 112).slots == 8
     assert voted(WIDE, [150] * 300, is_limit=False).slots == 8
     assert voted(WIDE, [1500, *[150] * 9] * 20).slots == 64
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import ModuleType
 
-from woodpecker.core import fence_walk, lone_append, retention
+from woodpecker.core import fence_walk, hedging, lone_append, retention
 from woodpecker.metadata import history
 
 TINY = (
@@ -15,6 +15,9 @@ TINY = (
     (retention, "LEVEL_PAGES_MAX", 2),
     (history, "REGISTER_INLINE_BYTES", 64),
     (fence_walk, "AHEAD", 3),
+    (hedging, "SHARE", 1.0),
+    (hedging, "LATE_FACTOR", 1.0),
+    (hedging, "LEAST_DELAY_MS", 1.0),
 )
 # Appends then skip the queue after any lone block, however slow the simulated store is.
 LONE = ((lone_append, "STREAK_BLOCKS", 1), (lone_append, "QUICK_MS", 1e9))
