@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.flood import share_of_bare_puts
+from woodpecker.bench.distant.kafka import small_batches
 from woodpecker.bench.distant.members import bill_against_one_log_each
 from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.figures import Slice, pair_ratio
@@ -136,6 +137,18 @@ async def _kafka(base: str, plan: Plan, say: Say) -> Scores:
     return _named("kafka", {"many idle partitions": share})
 
 
+async def _produce(_base: str, plan: Plan, say: Say) -> Scores:
+    """Count small Kafka batches for the CPU time of a hundred rounds of a plain loop."""
+    say("small batches of a Kafka producer")
+
+    async def ours(_seconds: float) -> Slice:
+        return await asyncio.to_thread(run_model, small_batches)
+
+    pairs = await measure(ours, _plain_loop, plan)
+    ratio = pair_ratio(*([_per_cpu(one) for one in side] for side in (pairs.ours, pairs.limits)))
+    return _named("Kafka produce", {"CPU time": 100 * ratio})
+
+
 PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _file,
     _object,
@@ -143,6 +156,7 @@ PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _kafka,
     _distant,
     _bill,
+    _produce,
 )
 
 

@@ -198,7 +198,7 @@ async def steady_latencies(bucket: ModelBucket, *, seconds: float, rate: float) 
         return producer.latencies
 
 
-async def small_batches(bucket: ModelBucket, *, count: int, a_turn: int = 32) -> Slice:
+async def small_batches(bucket: ModelBucket, *, count: int = 2048, a_turn: int = 32) -> Slice:
     """Send small batches, many in each turn of the event loop, and return their CPU time."""
     async with producer_on(bucket) as producer:
         begin = time.thread_time()
