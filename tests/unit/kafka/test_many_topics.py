@@ -116,7 +116,7 @@ async def test_topics_that_are_created_together_use_a_quota_up_exactly(within):
 
 
 @on_virtual_time
-async def test_channels_are_listed_once_to_delete_a_topic_and_never_to_create_one(monkeypatch):
+async def test_channels_are_not_listed_to_create_or_delete_a_small_topic(monkeypatch):
     """In a bucket, each listing goes through the names of all channels."""
     prefixes, listed = [], MemoryMetadata.list
 
@@ -128,6 +128,8 @@ async def test_channels_are_listed_once_to_delete_a_topic_and_never_to_create_on
         client = service.connect()
         monkeypatch.setattr(MemoryMetadata, "list", counted)
         await client.create("t", partitions=3)
-        assert prefixes.count(f"{VCHANNELS.prefix}t:") == 0
         await client.ask(api.DeleteTopicsRequest(topic_names=["t"], timeout_ms=30_000))
-        assert prefixes.count(f"{VCHANNELS.prefix}t:") == 1
+        assert f"{VCHANNELS.prefix}t:" not in prefixes
+        assert [one.record.state for one in await service.records.page(VCHANNELS)] == [
+            "deleted"
+        ] * 3

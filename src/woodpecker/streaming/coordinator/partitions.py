@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 
-from woodpecker.core.ids import check_name
+from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -65,7 +65,7 @@ class Partitions:
         wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
         # A bucket lists the records of all channels to find those with one prefix.
         is_few = count <= MADE_AT_ONCE
-        for record in await (self._loaded(wanted) if is_few else self._named(topic)):
+        for record in _existing(await self._load(wanted)) if is_few else await self._named(topic):
             if record.name in wanted and record.topic != topic:
                 raise _taken(record.name, topic)
 
@@ -110,20 +110,35 @@ class Partitions:
                 raise _taken(name, topic.name)
 
         async with self._spread(topic, end - begin) as places:
-            await in_waves(one, range(begin, end), MADE_AT_ONCE)
+            # The first partition of a growth is created alone, because ``of`` looks only for it.
+            alone = int(begin == topic.partitions)
+            for indexes in (range(begin, begin + alone), range(begin + alone, end)):
+                await in_waves(one, indexes, MADE_AT_ONCE)
 
     async def of(self, topic: VchannelRecord) -> list[VchannelRecord]:
         """All that are there, also those that nobody was told of yet."""
-        return [record for record in await self._named(topic.name) if record.topic == topic.name]
+        found = None
+        if topic.partitions <= MADE_AT_ONCE:
+            # A growth that was interrupted has left a record under the next number, if any.
+            names = [partition_name(topic.name, at) for at in range(1, topic.partitions + 1)]
+            *known, beyond = await self._load(names)
+            found = _existing(known) if beyond is None else None
+        if found is None:
+            found = await self._named(topic.name)
+        return [record for record in found if record.topic == topic.name]
 
     async def delete(self, topic: VchannelRecord) -> None:
         """Delete them all."""
         await in_waves(self._delete, await self.of(topic), MADE_AT_ONCE)
 
-    async def _loaded(self, names: Iterable[str]) -> list[VchannelRecord]:
-        """Return the records of those of the channels that exist."""
-        found = await in_waves(self._records.load, map(VCHANNELS.key, names), MADE_AT_ONCE)
-        return [one.record for one in found if one.record and one.record.state is not Life.DELETED]
+    async def _load(self, names: Iterable[str]) -> list[VchannelRecord | None]:
+        async def load(name: str) -> VchannelRecord | None:
+            # The number after a topic's last partition may make a name too long to exist.
+            if len(name) > MAX_NAME_CHARS:
+                return None
+            return (await self._records.load(VCHANNELS.key(name))).record
+
+        return await in_waves(load, names, MADE_AT_ONCE)
 
     async def _named(self, topic: str) -> list[VchannelRecord]:
         """Channels whose names begin as those of partitions do."""
@@ -135,6 +150,10 @@ class Partitions:
                 break
             start_after = page[-1].record.name
         return found
+
+
+def _existing(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:
+    return [record for record in records if record and record.state is not Life.DELETED]
 
 
 def _taken(name: str, topic: str) -> Refused:

@@ -157,6 +157,35 @@ async def test_a_creation_that_fails_leaves_its_own_logs_free(failing, partition
     await world.stop()
 
 
+@pytest.mark.parametrize("failing", ["t:2", "t:3"])
+@on_virtual_time
+async def test_what_an_interrupted_growth_has_made_is_deleted_with_its_topic(failing, monkeypatch):
+    world = await running()
+    await world.ask(CreateChannel(name="t", request="r", partitions=2))
+    change = StreamRecords.change
+
+    async def failing_change(records, key, decide, **more):
+        if key == VCHANNELS.key(failing):
+            raise Unavailable("the store does not answer")
+        return await change(records, key, decide, **more)
+
+    monkeypatch.setattr(StreamRecords, "change", failing_change)
+    with pytest.raises(Refused):
+        await world.ask(ChangeChannel(name="t", partitions=6))
+    await world.ask(DeleteChannel(name="t", request="d"))
+    assert await listed(world) == {}
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_channel_with_the_longest_name_can_be_deleted():
+    world = await running()
+    await world.ask(CreateChannel(name="n" * 200, request="r"))
+    await world.ask(DeleteChannel(name="n" * 200, request="d"))
+    assert await listed(world) == {}
+    await world.stop()
+
+
 @on_virtual_time
 async def test_a_store_of_the_version_before_gets_no_partitions() -> None:
     world = await running(level=1)
