@@ -120,8 +120,8 @@ def status(ctx: typer.Context) -> None:
         segments = await open_segments(client, cluster)
         state = await _ask_leader(session, client, cluster)
         exposed = await open_ports(session, client, cluster.members)
-        survives = await _promise(client, cluster, segments)
-        return _facts(client, cluster, segments, state, exposed, survives)
+        kinds = await _modes(client, cluster, segments)
+        return _facts(client, cluster, kinds, state, exposed, _promise(cluster, kinds))
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -131,15 +131,20 @@ def status(ctx: typer.Context) -> None:
         print(line)
 
 
-async def _promise(client: Client, cluster: Cluster, segments: dict[str, Segment]) -> str:
-    """What a message survives; where no segment is open, because none can be, what the next one waits for."""
-    from woodpecker.core.membership import NodeState
-
+async def _modes(client: Client, cluster: Cluster, segments: dict[str, Segment]) -> set[Kind]:
+    """The modes of the open segments or, while none is open, the mode that the next one will have."""
     kinds = {segment.kind for segment in segments.values()}
     if not kinds and cluster.pchannels:
         with suppress(NotFound):
             manifest = await client.environment.catalog.read(cluster.pchannels[0].log)
             kinds = {manifest.options.mode}
+    return kinds
+
+
+def _promise(cluster: Cluster, kinds: set[Kind]) -> str:
+    """What a message survives, or what the next one waits for."""
+    from woodpecker.core.membership import NodeState
+
     drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
     return promise(kinds, len(cluster.answering - drained))
 
@@ -163,14 +168,13 @@ async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> Clu
 def _facts(
     client: Client,
     cluster: Cluster,
-    segments: dict[str, Segment],
+    kinds: set[Kind],
     state: ClusterState | None,
     exposed: Sequence[Need],
     survives: str,
 ) -> dict[str, Any]:
     from woodpecker.server.console.attention import needs_of
 
-    kinds = {segment.kind for segment in segments.values()}
     journals = {record.node: record for record in cluster.journals}
     unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)

@@ -1,0 +1,20 @@
+"""What `woodpecker status` says about the mode of a service."""
+
+from __future__ import annotations
+
+from tests.unit.cli.kit import Cli
+
+import woodpecker as wp
+
+
+def test_the_mode_is_shown_while_no_segment_is_open(tmp_path):
+    """None is open in the first moments after a restart or restore either."""
+    url = str(tmp_path / "store")
+    with (
+        wp.blocking.connect(url) as store,
+        wp.blocking.streaming.Standalone(store) as service,
+        service.connect() as client,
+        client.create_channel("orders").producer() as producer,
+    ):
+        producer.send(b"paid")
+    assert Cli(url).json("status")["modes"] == ["file"]
