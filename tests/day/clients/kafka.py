@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from contextlib import closing, contextmanager
 
@@ -37,6 +38,10 @@ TRANSIENT = {
     KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
 }
 ATTEMPT_S = 5
+
+# pytest shows it if a case fails. It tells what a consumer that got no messages was waiting for.
+_group_log = logging.getLogger(__name__)
+_group_log.setLevel(logging.DEBUG)
 
 
 @contextmanager
@@ -118,6 +123,7 @@ class KafkaClient(Client):
 
     def _consumer(self, group, **more):
         options = {"group.id": group, "enable.auto.commit": False, "fetch.wait.max.ms": 100}
+        options |= {"debug": "cgrp", "log_level": 7, "logger": _group_log}
         return closing(Consumer(self._options() | options | more))
 
     def create(self, name, topic):
