@@ -158,7 +158,7 @@ class KafkaClient(Client):
 
     def consume(self, name):
         left, found = set(self._ask(lambda admin: _partitions(admin, name))), []
-        with _refusals(), self._consumer("shop.unused", **{"enable.partition.eof": True}) as reader:
+        with _refusals(), self._consumer("unused", **{"enable.partition.eof": True}) as reader:
             reader.assign([TopicPartition(name, number, OFFSET_BEGINNING) for number in left])
             while left:
                 message = reader.poll(TIMEOUT_S)
