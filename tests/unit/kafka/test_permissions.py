@@ -66,6 +66,9 @@ async def delete(client, topic, _):
 @on_virtual_time
 async def test_each_change_needs_manage_even_to_be_validated_and_its_refusal_is_audited(change):
     errors = {"shared": Error.TOPIC_AUTHORIZATION_FAILED, "pay": Error.UNKNOWN_TOPIC_OR_PARTITION}
+    if change is create:
+        # That the topic does not exist would be no reason to refuse its creation.
+        errors["pay"] = Error.TOPIC_AUTHORIZATION_FAILED
     async with two_users() as (_, connect, events):
         for topic, error in errors.items():
             for validate_only in (True, False):

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
-from woodpecker.kafka.api.login import check
+from woodpecker.kafka.api.login import check, refusal
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import NAME_RULE, Refused, Topic, is_name
@@ -150,6 +150,10 @@ async def create_topics(
             refused = await _refusal(_create(context, topic, validate_only=request.validate_only))
         if refused is None:
             return NewTopicResponse(name=topic.name)
+        if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
+            # The answer is the same whether or not a hidden topic has this name.
+            text = f"this user may not create {topic.name!r}: that takes the permission manage"
+            refused = Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
         context.warn(topic.name, refused.reason, refused.message)
         return NewTopicResponse(
             name=topic.name, error_code=refused.reason, error_message=refused.message
@@ -159,6 +163,10 @@ async def create_topics(
         create, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(_partitions_of(topic), 1)
     )
     return CreateTopicsResponse(topics=topics)
+
+
+def _may_manage(context: RequestContext, topic: NewTopic) -> bool:
+    return refusal(context, Right.MANAGE, topic.name) is None
 
 
 def _partitions_of(topic: NewTopic) -> int:
