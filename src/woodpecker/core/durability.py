@@ -9,28 +9,38 @@ from woodpecker.core.ids import Kind
 COPIES = 2  # journals that must have a block before it counts
 
 
-def promise(kinds: Collection[Kind], journals: int) -> str:
-    """The weakest that holds for messages in open segments of these kinds."""
+def promise(kinds: Collection[Kind], journals: int, *, in_bucket: bool = True) -> str:
+    """Return the weakest promise that holds for messages in open segments of these kinds.
+
+    Args:
+        in_bucket: whether the store is a bucket. A directory can hold logs of any mode, for
+            instance after a restore, and is never safer than its disk.
+    """
     if Kind.QUORUM in kinds:
-        return _by_journals(journals)
-    if Kind.FILE in kinds:
+        return _by_journals(journals, in_bucket=in_bucket)
+    if not kinds:
+        return "No segment is open: nothing is being written now."
+    if not in_bucket:
         return "An acknowledged message is on the disk of the store: it survives a crash, and is lost with that disk."
-    if Kind.OBJECT in kinds:
-        return "An acknowledged message is in the bucket: it survives the loss of all machines."
-    return "No segment is open: nothing is being written now."
-
-
-def _by_journals(journals: int) -> str:
-    if journals > COPIES:
+    if Kind.FILE in kinds:
         return (
-            "An acknowledged message is on two disks or more: it survives the loss of one, and of all once it is in "
-            "the bucket."
+            "An acknowledged message is on the disk of the buffer: it survives a crash, and is lost with that disk "
+            "until it is in the bucket."
+        )
+    return "An acknowledged message is in the bucket: it survives the loss of all machines."
+
+
+def _by_journals(journals: int, *, in_bucket: bool) -> str:
+    later = " Once it is sealed, it is only on the disk of the store, and is lost with that disk."
+    if journals > COPIES:
+        return "An acknowledged message is on two disks or more: it survives the loss of one" + (
+            ", and of all once it is in the bucket." if in_bucket else f".{later}"
         )
     if journals == COPIES:
         return (
             "An acknowledged message is on both disks that are left: it survives the loss of one, but producing would "
             "stop."
-        )
+        ) + ("" if in_bucket else later)
     return (
         "Too few journals answer: nothing new is acknowledged until a second one is back. To do without them, as in "
         "a restored store: woodpecker cluster mode object"

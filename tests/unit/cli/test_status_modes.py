@@ -18,3 +18,19 @@ def test_the_mode_is_shown_while_no_segment_is_open(tmp_path):
     ):
         producer.send(b"paid")
     assert Cli(url).json("status")["modes"] == ["file"]
+
+
+def test_mode_object_in_a_directory_does_not_promise_a_bucket(tmp_path):
+    """The logs of a bucket keep their mode when their backup is restored into a directory."""
+    url = str(tmp_path / "store")
+    with (
+        wp.blocking.connect(url) as store,
+        wp.blocking.streaming.Standalone(store, mode="object") as service,
+        service.connect() as client,
+        client.create_channel("orders").producer() as producer,
+    ):
+        producer.send(b"paid")
+    found = Cli(url).json("status")
+    assert found["modes"] == ["object"]
+    assert "lost with that disk" in found["promise"]
+    assert "bucket" not in found["promise"]

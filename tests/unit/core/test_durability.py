@@ -21,3 +21,15 @@ from woodpecker.core.ids import Kind
 )
 def test_the_promise(kinds, journals, said) -> None:
     assert said in promise(kinds, journals)
+
+
+@pytest.mark.parametrize("kind", Kind)
+@pytest.mark.parametrize("journals", [2, 3])
+def test_a_directory_is_never_safer_than_its_disk(kind, journals):
+    said = promise([kind], journals, in_bucket=False)
+    assert "lost with that disk" in said
+    assert "bucket" not in said
+
+
+def test_mode_file_beside_a_bucket_depends_on_the_buffer():
+    assert "disk of the buffer" in promise([Kind.FILE], 0, in_bucket=True)

@@ -85,6 +85,13 @@ def test_the_weakest_segment_says_what_a_message_survives() -> None:
     assert (bucket.disk_lost, bucket.zone_lost) == ("yes", "as the bucket promises")
 
 
+def test_a_directory_is_never_safer_than_its_disk():
+    for kind in Kind:
+        found = survival_of([kind], in_bucket=False)
+        assert not found.disk_lost.startswith("yes")
+        assert not found.zone_lost.startswith("yes")
+
+
 def test_the_newest_messages_are_bounded_by_count_and_bytes() -> None:
     newest = Newest(3)
     newest.add([Message(b"%d" % number) for number in range(10)])

@@ -21,6 +21,7 @@ from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.common.output import bytes_text, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
+from woodpecker.core.costs import is_billed
 from woodpecker.core.durability import promise
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
@@ -121,7 +122,7 @@ def status(ctx: typer.Context) -> None:
         state = await _ask_leader(session, client, cluster)
         exposed = await open_ports(session, client, cluster.members)
         kinds = await _modes(client, cluster, segments)
-        return _facts(client, cluster, kinds, state, exposed, _promise(cluster, kinds))
+        return _facts(client, cluster, kinds, state, exposed, _promise(client, cluster, kinds))
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -141,12 +142,13 @@ async def _modes(client: Client, cluster: Cluster, segments: dict[str, Segment])
     return kinds
 
 
-def _promise(cluster: Cluster, kinds: set[Kind]) -> str:
+def _promise(client: Client, cluster: Cluster, kinds: set[Kind]) -> str:
     """What a message survives, or what the next one waits for."""
     from woodpecker.core.membership import NodeState
 
     drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
-    return promise(kinds, len(cluster.answering - drained))
+    in_bucket = is_billed(client.environment.url)
+    return promise(kinds, len(cluster.answering - drained), in_bucket=in_bucket)
 
 
 async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> ClusterState | None:
@@ -238,7 +240,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
     ]
     lines.append(found["promise"])
     if found["unsealed_bytes"]:
-        lines.append(f"Not in the bucket yet: {bytes_text(found['unsealed_bytes'])}.")
+        lines.append(f"Not in the store yet: {bytes_text(found['unsealed_bytes'])}.")
     if found["cost_per_month"] is not None:
         limit = found["max_cost_per_month"]
         lines.append(
@@ -291,7 +293,7 @@ def mode(
         kind = _kind(client, wanted)
         await _alter(client, cluster, kind)
         await _roll(session, client, cluster, kind)
-        return promise([kind], len(cluster.answering))
+        return _promise(client, cluster, {kind})
 
     said = session.with_client(work)
     session.report({"mode": wanted, "promise": said}, f"mode {wanted}: {said}")

@@ -158,6 +158,9 @@ def survival_of(kinds: Iterable[Kind], *, in_bucket: bool) -> Survival | None:
 def _survival(kind: Kind, *, in_bucket: bool) -> tuple[str, str, str]:
     """When power fails, a disk is lost, a zone is lost."""
     sealed = "only what is sealed into the bucket" if in_bucket else NO
+    if kind is Kind.QUORUM and not in_bucket:
+        unsealed = "only until it is sealed into the store's directory"
+        return YES, unsealed, unsealed
     if kind is Kind.QUORUM:
         return YES, "yes, one of them", "yes, with journals in three zones"
     if kind is Kind.OBJECT and in_bucket:
