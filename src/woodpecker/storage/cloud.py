@@ -174,6 +174,10 @@ class CloudObjectStore:
             raise
         except NotFound:
             await self._delete_each(paths)  # GCS and Azure stop at the first one that is absent
+        except InvalidRequest as error:
+            if cloud_errors.lacks_bulk_delete(error, self._settings):
+                raise InvalidRequest(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
+            raise
 
     async def probe(self, feature: Feature) -> str | None:
         """See the port; what has been proven once is not asked again by this object."""

@@ -40,6 +40,10 @@ _MESSAGE = re.compile(r"<Message>([^<\n]{1,300})")
 _KIND = re.compile(r"HttpError \{\s*kind: (\w+)")
 _ENDPOINT = re.compile(r"https?://[^/\s?]+")
 _ASKED = re.compile(r"Error performing \w+ (https?://[^/\s]+)(\S*) in ")
+NO_BULK_DELETE = (
+    "it has no bulk delete (POST ?delete): set AWS_DISABLE_BULK_DELETE=true for all processes, "
+    "which then delete objects one by one"
+)
 _BUCKET_MISSING = (
     "NoSuchBucket", "ContainerNotFound", "specified bucket does not exist",
     "specified container does not exist",
@@ -152,6 +156,13 @@ def may_need_renewal(error: BaseException) -> bool:
 def wants_checksum(error: BaseException) -> bool:
     """True if the request was refused for want of a checksum: the bucket has Object Lock."""
     return take_apart(error).status == 400 and _WANTS_CHECKSUM.search(str(error)) is not None
+
+
+def lacks_bulk_delete(error: InvalidRequest, settings: StoreSettings) -> bool:
+    """True if a deletion failed because a server of S3's protocol does not implement the request."""
+    cause = error.__cause__
+    is_s3 = settings.scheme not in ("gs", "az")
+    return is_s3 and cause is not None and take_apart(cause).status == 501
 
 
 def _of_credentials(failure: Failure, settings: StoreSettings) -> str:

@@ -2,20 +2,50 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import assert_never
 
-from woodpecker.errors import AlreadyExists, Conflict, OutcomeUnknown, Unavailable
+from woodpecker.errors import (
+    AlreadyExists,
+    Conflict,
+    InvalidRequest,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.storage.base import Feature, ObjectStore
+
+
+class DeleteRefused(InvalidRequest):
+    """The feature works, but the store refused to delete the object with which it was tried."""
 
 
 async def probe_feature(store: ObjectStore, feature: Feature, token: str) -> str | None:
     """Try ``feature`` with one object under ``probe/``, removed afterwards; None if it works.
 
     Raises:
+        DeleteRefused: the feature works, but deleting does not.
         InvalidRequest, NotFound: credentials, rights or bucket.
         Unavailable: the store did not answer.
     """
-    key = f"probe/{token}"
+    key, works = f"probe/{token}", False
+    try:
+        fault = await _try_feature(store, feature, key)
+        works = fault is None
+    finally:
+        if not works:
+            # An error of the cleanup must not replace what the probe has found.
+            with suppress(WoodpeckerError):
+                await store.delete([key])
+    if works:
+        try:
+            await store.delete([key])
+        except InvalidRequest as error:
+            raise DeleteRefused(str(error)) from error
+    return fault
+
+
+async def _try_feature(store: ObjectStore, feature: Feature, key: str) -> str | None:
     try:
         match feature:
             case "create_if_absent":
@@ -27,8 +57,6 @@ async def probe_feature(store: ObjectStore, feature: Feature, token: str) -> str
         raise Unavailable(
             f"{store.url}: no definite answer to whether it honours conditions: {error}; try again"
         ) from error
-    finally:
-        await store.delete([key])
 
 
 async def _probe_create(store: ObjectStore, key: str) -> str | None:

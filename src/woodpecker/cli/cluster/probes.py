@@ -6,16 +6,16 @@ import asyncio
 import os
 import shutil
 import tempfile
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Coroutine
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import caches_missing_files, file_system_of, is_local
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
+from woodpecker.storage.probing import DeleteRefused
 
 SMALL_BYTES, BIG_BYTES, BIG_COUNT = 4 << 10, 8 << 20, 4
 SYNCS, REQUESTS = 200, 30
@@ -112,18 +112,22 @@ async def probe_conditions(objects: ObjectStore, found: Findings, *, holds_metad
     features: list[Feature] = ["create_if_absent"]
     if holds_metadata:
         features.append("compare_and_swap")
+    undeleted = None
     for feature in features:
-        name = feature.replace("_", " ")
-        await attempt(found, name, partial(objects.probe, feature))
-
-
-async def attempt(found: Findings, name: str, work: Callable[[], Awaitable[str | None]]) -> None:
-    """Note a check that answers None, or what is wrong."""
-    try:
-        fault = await work()
-    except WoodpeckerError as error:
-        fault = f"{error.code}: {error}"
-    found.add(name, ok=fault is None, detail=fault or "works")
+        try:
+            fault = await objects.probe(feature)
+        except DeleteRefused as error:
+            fault, undeleted = None, error
+        except (NotFound, Unavailable) as error:
+            # The feature could not be tried, and neither can the next one.
+            name = "bucket" if isinstance(error, NotFound) else "requests"
+            found.add(name, ok=False, detail=f"{error.code}: {error}")
+            break
+        except WoodpeckerError as error:
+            fault = f"{error.code}: {error}"
+        found.add(feature.replace("_", " "), ok=fault is None, detail=fault or "works")
+    if undeleted is not None:
+        found.add("delete", ok=False, detail=f"{undeleted.code}: {undeleted}")
 
 
 async def probe_speed(objects: ObjectStore, found: Findings) -> None:
