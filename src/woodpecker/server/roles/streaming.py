@@ -28,6 +28,7 @@ from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
 from woodpecker.server.process import ProcessBase
+from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.kafka import KafkaRole, near
 from woodpecker.server.roles.kafka_brokers import withdraw
@@ -114,6 +115,8 @@ class StreamingRole:
             joining = Joining(store, dialer, host=host_id())
             await process.patiently(lambda: joining.check(Manner.ALONE))
         self._stream = await self._stream_settings(process)
+        if settings.roles.coordinator:
+            await _warn_of_unapplied(process, self._stream.pchannels, settings.roles.mode)
         member = Member(
             store,
             dialer,
@@ -332,6 +335,14 @@ async def queues_of(process: process.Process[Any], stream: StreamSettings) -> in
     """Return the number of pchannels for whose queues the process plans its memory."""
     records = StreamRecords((await process.store()).environment.catalog.store, process.runtime)
     return await process.patiently(lambda: pchannels_to_fit(records, stream))
+
+
+async def _warn_of_unapplied(
+    process: process.Process[Any], pchannels: int | None, mode: str | None
+) -> None:
+    store = await process.store()
+    for text in await process.patiently(lambda: unapplied_options(store, pchannels, mode)):
+        _log.warning("%s", text)
 
 
 def console_of(process: process.Process[Any], role: StreamingRole) -> Site:

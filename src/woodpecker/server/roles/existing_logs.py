@@ -1,0 +1,59 @@
+"""Finds the options of a coordinator that cannot apply, because the store already has its logs."""
+
+from __future__ import annotations
+
+from woodpecker.client.client import Client
+from woodpecker.core.ids import Kind
+from woodpecker.errors import NotFound
+from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
+from woodpecker.streaming.member import FIRST_LOG
+from woodpecker.streaming.metadata.store import StreamRecords
+
+
+async def unapplied_options(store: Client, pchannels: int | None, mode: str | None) -> list[str]:
+    """Return a warning for each given option that differs from the store. Raises: Unavailable."""
+    found = [
+        "" if pchannels is None else await _of_pchannels(store, pchannels),
+        "" if mode is None else await _of_mode(store, Kind(mode)),
+    ]
+    return [text for text in found if text]
+
+
+async def _of_pchannels(store: Client, wanted: int) -> str:
+    records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+    counters = (await records.load(COUNTERS)).record
+    if counters is None or not counters.pchannels:
+        return ""
+    # The counter also includes the logs that another coordinator is still creating.
+    dedicated = sum(each.record.is_own for each in (await records.all(PCHANNELS)).values())
+    shared = counters.pchannels - dedicated
+    if shared == wanted:
+        return ""
+    advice = (
+        f"run `woodpecker assignment add {wanted - shared}` to get {wanted}"
+        if shared < wanted
+        else f"none can be removed, so give --pchannels {shared} or leave it out"
+    )
+    return (
+        f"--pchannels {wanted} sets the number of shared logs only in a new store, and this store "
+        f"has {shared}: {advice}"
+    )
+
+
+async def _of_mode(store: Client, wanted: Kind) -> str:
+    try:
+        stored = (await store.environment.catalog.read(FIRST_LOG)).options.mode
+    except NotFound:
+        return ""
+    if stored is wanted:
+        return ""
+    # `cluster mode object` chooses the store's own mode, which is file in a directory.
+    usual = Kind.FILE if store.environment.url.startswith("file:") else Kind.OBJECT
+    if wanted in (Kind.QUORUM, usual):
+        command = f"`woodpecker cluster mode {'object' if wanted is usual else 'quorum'}`"
+    else:
+        command = f"`woodpecker log alter {FIRST_LOG} --mode {wanted}`, and likewise for the others"
+    return (
+        f"--mode {wanted} applies only to new logs, and those of this store are in mode {stored}: "
+        f"to change them, run {command}"
+    )
