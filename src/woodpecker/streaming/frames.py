@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.bill import Bill
+from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import (
@@ -322,6 +322,7 @@ class NodeStatus:
     memory_bytes: int = 0
     quotas: Sequence[Use] = ()
     bill: Bill | None = None  # None where requests are free
+    pacing: Pacing | None = None  # None from older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from woodpecker.streaming.core.bill import Bill
+from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -335,6 +335,7 @@ class NodeInfo:
     version: str = ""
     safe_to_terminate: bool = False
     waits_for: str = ""
+    pacing: Pacing | None = None  # None until the node has reported it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
+from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
@@ -20,6 +21,7 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
+    found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
     return sorted(found, key=lambda need: need.level != PROBLEM)
 

@@ -24,6 +24,7 @@ MEMBER = {
     "ready": "1 while it takes part",
     "leader": "1 while this coordinator leads",
     "epoch": "of this coordinator, while it leads",
+    "cost_per_month": "dollars for this node's present rate of requests to the bucket, at S3's prices",
 }
 # The fields of ``PchannelStatus`` that become metrics, with their help texts.
 PCHANNEL = {
@@ -47,6 +48,7 @@ def status_of(member: Member) -> dict[str, Any]:
         found["epoch"] = None if leadership is None else leadership.epoch
     if node is not None:
         found |= {"node": node.node, "incarnation": node.incarnation, "address": node.address}
+        found["cost_per_month"] = node.cost_per_month
         found["pchannels"] = [asdict(status) for status in pchannels_of(member)]
     return found
 

@@ -16,7 +16,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.core import fleet
 from woodpecker.streaming.core.assignment import HOLDING, NodeLife, OwnerObservation
-from woodpecker.streaming.core.bill import Bill, combined
+from woodpecker.streaming.core.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.quotas import Use, together
 from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
@@ -64,6 +64,7 @@ class Membership:
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
         self._bills: dict[str, Bill | None] = {}
+        self._pacings: dict[str, Pacing | None] = {}
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
@@ -115,6 +116,7 @@ class Membership:
                 self._statuses.pop(name, None)
                 self._use.pop(name, None)
                 self._bills.pop(name, None)
+                self._pacings.pop(name, None)
             if node.record.is_up:
                 link = f"link to node {name} {node.record.incarnation}"
                 self._links.start(link, self._keep_link(node.record))
@@ -194,6 +196,10 @@ class Membership:
             for name, node in self.fleet.nodes.items()
             if self.fleet.is_fit(name, now_ms, level)
         ]
+
+    def pacing(self, name: str) -> Pacing | None:
+        """Return the options by which a node spaces its blocks, if it has reported them."""
+        return self._pacings.get(name)
 
     def bill(self, without: str = "") -> Bill | None:
         """Return what the requests of the responding nodes cost, or None if they are free."""
@@ -316,6 +322,7 @@ class Membership:
         )
         self._use[frame.node] = frame.quotas
         self._bills[frame.node] = frame.bill
+        self._pacings[frame.node] = frame.pacing
         changed = {status.pchannel: status for status in frame.pchannels}
         if frame.is_full:
             self._statuses[frame.node] = changed

@@ -156,6 +156,7 @@ class Operations:
                 )
             ),
             waits_for=waits_for,
+            pacing=self._membership.pacing(name),
         )
 
     def _held(self, node: str) -> list[str]:

@@ -38,6 +38,14 @@ class Bill:
         return sum(self.blocks) + self.other
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pacing:
+    """The options by which a node spaces its blocks. Each is 0 if it is not set."""
+
+    linger_ms: int = 0
+    max_cost_per_month: int = 0
+
+
 def combined(bills: Iterable[Bill | None]) -> Bill | None:
     """Add up the bills of several nodes. Return None if none of them has one."""
     found = [bill for bill in bills if bill is not None]

@@ -13,7 +13,7 @@ from woodpecker.client.pacer import Pacer, pacer_of
 from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.bill import Bill, share, spacing_ms
+from woodpecker.streaming.core.bill import Bill, Pacing, share, spacing_ms
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.settings import StreamSettings
 
@@ -45,6 +45,7 @@ class Billing:
         spent: None if requests to the store are free.
 
     Attributes:
+        pacing: the options that it applies.
         own: this node's bill, or None if requests are free.
         others: the bill of all other nodes, as the coordinator last reported it.
     """
@@ -67,6 +68,7 @@ class Billing:
         self._costs: dict[str, float] = {}  # of blocks, by pchannel
         self._has_warned = False
         self._task: asyncio.Task[None] | None = None
+        self.pacing = Pacing(linger_ms=self._linger_ms, max_cost_per_month=self._limit)
         self.own = None if spent is None else Bill(limit=self._limit)
         self.others: Bill | None = None
 

@@ -166,6 +166,11 @@ class StreamingNode:
         return self._context.quotas
 
     @property
+    def cost_per_month(self) -> float | None:
+        """The dollars that this node's requests cost at the present rate, or None if they are free."""
+        return None if self._billing.own is None else self._billing.own.total
+
+    @property
     def runtime(self) -> Runtime:
         """The runtime that provides the node's clock and runs its tasks."""
         return self._context.runtime

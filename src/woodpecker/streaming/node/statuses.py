@@ -89,6 +89,7 @@ class Statuses:
             memory_bytes=context.budget.size_bytes,
             quotas=context.quotas.use,
             bill=self._billing.own,
+            pacing=self._billing.pacing,
         )
 
     async def _hear(

@@ -44,6 +44,14 @@ class Bill(_message.Message):
     limit: int
     def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ...) -> None: ...
 
+class Pacing(_message.Message):
+    __slots__ = ("linger_ms", "max_cost_per_month")
+    LINGER_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_COST_PER_MONTH_FIELD_NUMBER: _ClassVar[int]
+    linger_ms: int
+    max_cost_per_month: int
+    def __init__(self, linger_ms: _Optional[int] = ..., max_cost_per_month: _Optional[int] = ...) -> None: ...
+
 class Use(_message.Message):
     __slots__ = ("names", "writers", "waiting", "bytes_s", "consumers", "kept_bytes")
     NAMES_FIELD_NUMBER: _ClassVar[int]
@@ -61,7 +69,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +78,7 @@ class NodeStatus(_message.Message):
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
     BILL_FIELD_NUMBER: _ClassVar[int]
+    PACING_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -78,7 +87,8 @@ class NodeStatus(_message.Message):
     memory_bytes: int
     quotas: _containers.RepeatedCompositeFieldContainer[Use]
     bill: Bill
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ...) -> None: ...
+    pacing: Pacing
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
     __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.bill import Bill
+from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import (
@@ -146,6 +146,7 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
 )
 USE = Use(names="a.*", writers=2, waiting=1, bytes_s=300, consumers=4, kept_bytes=5)
 BILL = Bill(blocks=[12.5, 3.0], other=4.25, limit=200)
+PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
     frames.WatchStatus(epoch=2, others=[USE], agreed_us=19, bill=BILL),
@@ -160,8 +161,12 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         memory_bytes=3,
         quotas=[USE],
         bill=BILL,
+        pacing=PACING,
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
+    frames.NodeStatus(
+        node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=19, pacing=Pacing()
+    ),
 )
 DISCOVER_UP: tuple[frames.DiscoverUp, ...] = (
     frames.DiscoverHello(client="c", features=2),
@@ -211,6 +216,7 @@ _NODE = requests.NodeInfo(
     version="1",
     safe_to_terminate=True,
     waits_for="p0",
+    pacing=PACING,
 )
 _PCHANNEL = requests.PchannelInfo(
     pchannel="p0",

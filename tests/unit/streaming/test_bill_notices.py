@@ -1,0 +1,96 @@
+"""`status` and the console say why a limit on the cost is not kept, and a metric has the cost."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+import pytest
+
+from woodpecker.bench.distant.distance import Distance
+from woodpecker.bench.distant.members import NAMES, send_steadily
+from woodpecker.bench.distant.model import run_model
+from woodpecker.server.console.attention import needs_of
+from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
+from woodpecker.server.tally import Tally
+from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.requests import DescribeCluster
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.streaming.transport.memory import MemoryNetwork
+
+LIMIT = {"max_cost_per_month": 100}
+
+
+def under_load(*options):
+    """Return the cluster's state and each member's status, where each has its own options."""
+
+    async def run(bucket):
+        network, members = MemoryNetwork(bucket.runtime), []
+        async with AsyncExitStack() as stack:
+            for name, chosen in zip(NAMES, options, strict=True):
+                tally = Tally("streaming", 0.0)
+                store = await stack.enter_async_context(bucket.connect(observer=tally))
+                member = Member(
+                    store,
+                    network.dialer(name),
+                    Roles(coordinator=True, node=name),
+                    address=name,
+                    settings=replace(DEFAULTS, **chosen),
+                    spent=tally.spent,
+                )
+                stack.push_async_callback(network.serve(name, member.services).close)
+                stack.push_async_callback(member.stop)
+                await member.start()
+                members.append(member)
+            client = StreamingClient(network.dialer("client"), NAMES, runtime=bucket.runtime)
+            await stack.enter_async_context(client)
+            channel = await client.create_channel("orders", partitions=6)
+            await asyncio.sleep(15)
+            await send_steadily(channel, 15, rate=20)
+            state = await ask_coordinator(client.environment, DescribeCluster(), "ask")
+            return state, [status_of(member) for member in members]
+
+    return run_model(run, Distance(put_ms=60, seed=1))
+
+
+def texts(state):
+    return [need.text for need in needs_of(state, [])]
+
+
+def test_members_with_different_options_are_named():
+    state, _ = under_load(LIMIT, LIMIT, {"linger_ms": 50})
+    [text] = texts(state)
+    assert f"{NAMES[0]}, {NAMES[1]} with --max-cost-per-month 100;" in text
+    assert f"{NAMES[2]} with --linger-ms 50." in text
+    assert "same" in text
+    # A member of an older version does not report its options.
+    older = replace(
+        state, nodes=[*state.nodes[:2], replace(state.nodes[2], pacing=None)], bill=None
+    )
+    assert texts(older) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [({**LIMIT, "linger_ms": 50}, "--linger-ms 50"), ({"max_cost_per_month": 5}, "heartbeats")],
+)
+def test_an_exceeded_limit_is_explained(options, cause):
+    state, _ = under_load(options, options, options)
+    [text] = texts(state)
+    assert f"above the limit of ${options['max_cost_per_month']}" in text
+    assert cause in text
+
+
+def test_a_limit_that_is_kept_needs_nobody_and_the_metrics_add_up_to_the_bill():
+    state, statuses = under_load(LIMIT, LIMIT, LIMIT)
+    assert texts(state) == []
+    costs = [
+        family.samples[0].value
+        for status in statuses
+        for family in StreamCollector(status, []).collect()
+        if family.name == "woodpecker_stream_cost_per_month"
+    ]
+    assert sum(costs) == pytest.approx(state.bill.total, rel=0.1)
