@@ -7,6 +7,7 @@ import contextlib
 import os
 from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Self, TypeVar
 
@@ -26,10 +27,12 @@ from woodpecker.core.manifest import Anchor, End, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.metadata.cursors import StoredCursor
-from woodpecker.segments.prefetch import closing
+from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.storage.base import ObjectStore
 
 WRITE_BYTES = 4 << 20
 MOVED_TRIES = 8
+OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
 T = TypeVar("T")
 
@@ -262,16 +265,20 @@ class _Export:
                 is_new = segment.id >= self._next_segment
                 if is_new and segment.base_seq <= self._until:
                     await self._write_segment(output, manifest, segment)
+        if self._next_seq < self._until:
+            raise NotFound(f"seq {self._next_seq} is in a segment that was opened meanwhile")
 
     async def _write_segment(self, output: _Output, manifest: Manifest, segment: Segment) -> None:
         """Its blocks, then what is known of it; an interrupted one goes on where it stopped."""
-        if self._scan is None:
+        if self._scan is None or not self._scan.headers:
             where = f"log {self._name!r} segment {segment.id}"
             self._scan = ChainScan(manifest.log_id, segment, where)
         scan, scan.segment = self._scan, segment
         source = self._env.source(manifest, segment)
+        # Starting at the last entry written, and not after it, skips no block without entries.
+        from_seq = max(segment.base_seq, scan.next_seq - 1)
         try:
-            async with closing(source.blocks(segment.base_seq)) as blocks:
+            async with closing(source.blocks(from_seq)) as blocks:
                 async for block in blocks:
                     if block.header.number >= len(scan.headers):
                         await self._write_block(output, scan, block)
@@ -281,6 +288,10 @@ class _Export:
             await source.close()
         if segment.end is not None:
             scan.finish()
+        elif scan.next_seq < self._until:
+            # The reader of an open segment takes a missing block for the end, but this one was
+            # closed, and perhaps sealed and removed, since the manifest was read.
+            raise NotFound(f"seq {scan.next_seq} is no longer in the open segment {segment.id}")
         if scan.headers:
             await output.frame(form.SEGMENT, records.encode_page((_described(scan),)))
             self._register = scan.register(self._register)
@@ -306,14 +317,18 @@ class _Export:
         prefix = keys.objects_prefix(manifest.log_id)
         count = 0
         async for page in objects.list(prefix):
-            for info in page:
-                try:
-                    data, _ = await objects.get(info.key)
-                except NotFound:
-                    continue  # deleted since it was listed
-                named = form.pack_named(info.key.removeprefix(prefix), data)
-                await output.frame(form.OBJECT, named)
-                count += 1
+            loads = (
+                Load(size_bytes=info.size, start=partial(_packed_object, objects, prefix, info.key))
+                for info in page
+            )
+            loaded = in_order(
+                self._env.runtime, loads, max_loads=OBJECTS_AT_ONCE, max_bytes=OBJECTS_AHEAD_BYTES
+            )
+            async with closing(loaded):
+                async for named in loaded:
+                    if named is not None:
+                        await output.frame(form.OBJECT, named)
+                        count += 1
         return count
 
     async def _read_cursors(self) -> list[StoredCursor]:
@@ -352,6 +367,15 @@ class _Export:
             bytes=output.checksum.size_bytes,
             checksum=checksum,
         )
+
+
+async def _packed_object(objects: ObjectStore, prefix: str, key: str) -> Buffer | None:
+    """Return an object with its name, or None if it was deleted since it was listed."""
+    try:
+        data, _ = await objects.get(key)
+    except NotFound:
+        return None
+    return form.pack_named(key.removeprefix(prefix), data)
 
 
 def _described(scan: ChainScan) -> Segment:
