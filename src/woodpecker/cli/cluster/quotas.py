@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from woodpecker.cli.cluster.users import change, load_rules
 from woodpecker.cli.common.commands import Group
-from woodpecker.cli.common.output import bytes_text, print_json, print_table
+from woodpecker.cli.common.output import bytes_text, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.plan import parse_size
 from woodpecker.errors import InvalidRequest, NotFound
@@ -43,7 +44,7 @@ def set_quota(
     channels: Annotated[int | None, typer.Option(min=1, help="so many channels")] = None,
     consumers: Annotated[int | None, typer.Option(min=1, help="so many at once")] = None,
 ) -> None:
-    """Set the limits of all channels with such names together; those that are not given end."""
+    """Set the limits of all channels with such names together; limits that are not given are removed."""
     from woodpecker.streaming.core.access import Quota
 
     quota = Quota(
@@ -52,7 +53,11 @@ def set_quota(
         channels=channels or 0,
         consumers=consumers or 0,
     )
-    _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}")
+    hint = "to set one, give --rate, --kept, --channels or --consumers"
+    before = _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}", hint)
+    removed = replace(before, **{name: 0 for name, limit in asdict(quota).items() if limit})
+    if removed != Quota():
+        warn(f"limits that were not given again are removed: {_text(removed)}")
 
 
 def _limit(text: str | None, flag: str) -> int:
@@ -69,7 +74,8 @@ def remove(ctx: typer.Context, names: Names) -> None:
     """Remove a quota."""
     from woodpecker.streaming.core.access import Quota
 
-    _change(ctx, names, Quota(), f"the quota of {names} is removed")
+    hint = "`woodpecker quota list` shows them"
+    _change(ctx, names, Quota(), f"the quota of {names} is removed", hint)
 
 
 def list_quotas(ctx: typer.Context) -> None:
@@ -112,12 +118,21 @@ def _text(quota: Quota) -> str:
     return ", ".join(part for part in found if part) or "none"
 
 
-def _change(ctx: typer.Context, names: str, quota: Quota, text: str) -> None:
+def _change(ctx: typer.Context, names: str, quota: Quota, text: str, hint: str) -> Quota:
+    """Store the quota and return the one that it replaces.
+
+    Raises: NotFound, with ``hint``, if there is neither an old quota nor a new limit.
+    """
     from woodpecker.streaming.core import users
 
+    replaced = users.NO_QUOTA
+
     def decide(before: Rules) -> Rules:
+        nonlocal replaced
+        replaced = before.quotas.get(names, users.NO_QUOTA)
         if quota == users.NO_QUOTA and names not in before.quotas:
-            raise NotFound(f"there is no quota of {names!r}; `woodpecker quota list` shows them")
+            raise NotFound(f"there is no quota of {names!r}; {hint}")
         return users.with_quota(before, names, quota)
 
     change(ctx, decide, text)
+    return replaced

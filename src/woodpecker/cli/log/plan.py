@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.output import bytes_text, print_json, print_table
+from woodpecker.cli.common.output import bytes_text, print_json, print_table, warn
 from woodpecker.cli.common.prices import GetPrice, PutPrice
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.times import amount, whole_milliseconds
@@ -26,6 +26,8 @@ def parse_size(text: str, flag: str) -> float:
     size = bytes_in(text.removesuffix("/s"))
     if not size:
         raise InvalidRequest(f"{flag} {text!r}: must be a size above 0, as in 20MB/s or 1KiB")
+    if text.endswith("/s") and flag != "--rate":
+        warn(f"{flag} takes a size, not a rate: {text!r} is read as {text.removesuffix('/s')}")
     return size
 
 
