@@ -140,6 +140,9 @@ class Topics(Protocol):
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         """Return the named topics that exist, according to stored metadata and not to a cache."""
 
+    async def partition_counts(self, prefix: str) -> Mapping[str, int]:
+        """Return the partitions of every channel under a prefix, even if Kafka cannot name it."""
+
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         """Create a topic, and return once all of its partitions have a leader that serves them.
 

@@ -163,6 +163,9 @@ class MemoryLog:
         if self.by_name.pop(name, None) is None:
             raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
 
+    async def partition_counts(self, prefix):
+        return {name: len(known) for name, known in self.by_name.items() if name.startswith(prefix)}
+
     async def grow(self, name, partitions):
         known = self.by_name[name]
         known += [MemoryPartition(next(self.vcids)) for _ in range(partitions - len(known))]

@@ -154,6 +154,10 @@ class SeenTopics:
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         return self._seen(await self._topics.find(names))
 
+    async def partition_counts(self, prefix: str) -> Mapping[str, int]:
+        # Hidden topics count towards quotas too. The client never sees this result.
+        return await self._topics.partition_counts(prefix)
+
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         check(self._context, Right.MANAGE, name)
         made = await self._topics.create(name, partitions, settings)

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.login import check, refusal
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
@@ -142,12 +143,13 @@ async def create_topics(
 ) -> CreateTopicsResponse:
     """Create topics. Any replication factor is accepted, because the store does the replication."""
     named = Counter(topic.name for topic in request.topics)
+    dry_run = DryRun(context) if request.validate_only else None
 
     async def create(topic: NewTopic) -> NewTopicResponse:
         if named[topic.name] > 1:
             refused: Refused | None = Refused(Error.INVALID_REQUEST, f"{topic.name} is named twice")
         else:
-            refused = await _refusal(_create(context, topic, validate_only=request.validate_only))
+            refused = await _refusal(_create(context, topic, dry_run))
         if refused is None:
             return NewTopicResponse(name=topic.name)
         if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
@@ -174,7 +176,7 @@ def _partitions_of(topic: NewTopic) -> int:
     return DEFAULT_PARTITIONS if count == -1 else count
 
 
-async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bool) -> None:
+async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | None) -> None:
     if not is_name(topic.name):
         raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = _partitions_of(topic)
@@ -184,10 +186,11 @@ async def _create(context: RequestContext, topic: NewTopic, *, validate_only: bo
     topic_settings.check(settings)
     # Scripts look for this exact text.
     there = Refused(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
-    if validate_only:
+    if dry_run is not None:
         check(context, Right.MANAGE, topic.name)
         if await context.topics.find([topic.name]):
             raise there
+        await dry_run.admit(topic.name, count)
         return
     try:
         made = await context.topics.create(topic.name, count, settings)
@@ -240,9 +243,10 @@ async def create_partitions(
     context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Add partitions to topics."""
+    dry_run = DryRun(context) if request.validate_only else None
 
     async def grow(topic: GrownTopic) -> GrownTopicResponse:
-        refused = await _refusal(_grow(context, topic, validate_only=request.validate_only))
+        refused = await _refusal(_grow(context, topic, dry_run))
         if refused is None:
             return GrownTopicResponse(name=topic.name)
         context.warn(topic.name, refused.reason, refused.message)
@@ -256,12 +260,14 @@ async def create_partitions(
     return CreatePartitionsResponse(results=results)
 
 
-async def _grow(context: RequestContext, topic: GrownTopic, *, validate_only: bool) -> None:
+async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | None) -> None:
     count = len((await managed_topic(context, topic.name)).partitions)
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; it can only get more"
         raise Refused(Error.INVALID_PARTITIONS, text)
-    if not validate_only:
+    if dry_run is not None:
+        await dry_run.admit(topic.name, topic.count)
+    else:
         await context.topics.grow(topic.name, topic.count)
 
 

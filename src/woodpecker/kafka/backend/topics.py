@@ -75,13 +75,7 @@ class ChannelTopics:
 
     async def list(self) -> Sequence[Topic]:
         """Return all topics whose names are valid in Kafka, ordered by name. Raises: Refused."""
-        found: list[Channel] = []
-        while True:
-            request = ListChannels(start_after=found[-1].name if found else "", parts=True)
-            page = await self._ask(request, "list topics")
-            found += page.channels
-            if not page.more:
-                break
+        found = await self._listed(ListChannels(parts=True))
         named = {channel.name: channel for channel in found}
         topics = []
         for channel in found:
@@ -102,6 +96,11 @@ class ChannelTopics:
         unknown = [head for head in heads if head.partitions > 1 and head.vcid not in self._parts]
         await in_waves(self._parts_of, unknown, LOCATED_AT_ONCE, lambda head: head.partitions)
         return [self._topic(head, await self._parts_of(head)) for head in heads]
+
+    async def partition_counts(self, prefix: str) -> Mapping[str, int]:
+        """Return the number of partitions of every channel under a prefix. Raises: Refused."""
+        found = await self._listed(ListChannels(prefix=prefix))
+        return {channel.name: channel.partitions for channel in found}
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
         """Create a topic and wait until all its partitions are served. Raises: Refused."""
@@ -153,6 +152,15 @@ class ChannelTopics:
             return await ask_coordinator(self._env, request, what, changes=changes)
         except WoodpeckerError as error:
             raise _refused(error) from error
+
+    async def _listed(self, request: ListChannels) -> Sequence[Channel]:
+        found: list[Channel] = []
+        while True:
+            page = await self._ask(request, "list topics")
+            found += page.channels
+            if not page.more:
+                return found
+            request = replace(request, start_after=found[-1].name)
 
     async def _parts_of(self, head: Channel) -> Sequence[Channel]:
         """Return the channels of the partitions above 0."""

@@ -16,12 +16,11 @@ from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
-from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import PAGE_COUNT, StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 
-MOST_PARTITIONS = 10_000
 MADE_AT_ONCE = 64
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]

@@ -127,6 +127,9 @@ class VchannelRecord:
     topic: str = ""  # in those of the others: its name
 
 
+MOST_PARTITIONS = 10_000  # of one topic
+
+
 def partition_name(topic: str, index: int) -> str:
     """The channel that is a topic's partition ``index``."""
     return f"{topic}:{index}" if index else topic
