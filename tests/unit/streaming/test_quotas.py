@@ -84,6 +84,15 @@ async def test_so_does_a_limit_on_consumers():
 
 
 @on_virtual_time
+async def test_a_lone_consumer_of_many_partitions_is_told_that_each_counts():
+    async with limited("q.*", consumers=2) as (_, admin):
+        channel = await admin.create_channel("q.a", partitions=8)
+        with pytest.raises(Overloaded, match=r"2 consumers.* each partition"):
+            async with channel.consume("earliest") as consumer:
+                await anext(consumer)
+
+
+@on_virtual_time
 async def test_broadcasts_are_slowed_down_and_slow_producers_down():
     async with limited("q*", bytes_s=20_000) as (_, admin):
         channel = await admin.create_channel("q")

@@ -117,7 +117,11 @@ def consumers_problem(
             continue
         here = fitting(rules, names, open_by_channel)
         if here + others.get(names, NOTHING).consumers >= quota.consumers:
-            return _over(names, f"{quota.consumers} consumers: end some first")
+            return _over(
+                names,
+                f"{quota.consumers} consumers, and a native consumer counts once for each partition: "
+                "end some, read fewer partitions, or raise it",
+            )
     return None
 
 
