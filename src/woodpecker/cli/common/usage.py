@@ -15,6 +15,8 @@ UsageError: type[Exception] = next(
     each for each in typer.BadParameter.__mro__ if each.__name__ == "UsageError"
 )
 _COMMAND = re.compile(r"No such command '([^']*)'")
+# What other tools call our options.
+_SYNONYMS = {"--max": "--limit", "--max-messages": "--limit", "--count": "--limit"}
 
 
 def is_help(error: Exception) -> bool:
@@ -63,15 +65,24 @@ def _corrected(error: Any, typed: Sequence[str]) -> str | None:  # noqa: ANN401
     ]
     if wrong is None and (found := _COMMAND.search(error.message)):
         wrong, known = found[1], sorted(command.commands)
-    # What the settings call the LogStore, the flags of a member call its journal.
-    near = get_close_matches((wrong or "").replace("--logstore-", "--journal-"), known, 1)
-    if not near or near[0] == wrong:
+    near = _nearest(wrong or "", known)
+    if near is None or near == wrong:
         return None
     words = [
-        near[0] + word.removeprefix(str(wrong)) if word.partition("=")[0] == wrong else word
+        near + word.removeprefix(str(wrong)) if word.partition("=")[0] == wrong else word
         for word in typed
     ]
     return shlex.join(["woodpecker", *words])
+
+
+def _nearest(wrong: str, known: Sequence[str]) -> str | None:
+    if _SYNONYMS.get(wrong) in known:
+        return _SYNONYMS[wrong]
+    # The dashes that all options share would make unrelated short names look alike.
+    by_word = {name.lstrip("-"): name for name in known}
+    # What the settings call the LogStore, the flags of a member call its journal.
+    near = get_close_matches(wrong.replace("--logstore-", "--journal-").lstrip("-"), by_word, 1)
+    return by_word[near[0]] if near else None
 
 
 def _form(ctx: Any) -> str:  # noqa: ANN401
