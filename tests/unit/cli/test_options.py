@@ -175,6 +175,17 @@ def test_an_end_that_does_not_exist_yet_is_explained(cli, end, said):
     assert cli.ok("read", "x", "--to", "1") == b"a\n"
 
 
+@pytest.mark.parametrize(("later", "earlier"), [("1m", "1h"), ("2", "1")])
+def test_a_reversed_range_is_explained(cli, later, earlier):
+    cli.ok("log", "create", "x")
+    cli.ok("append", "x", "-e", "a", "-e", "b", "-e", "c")
+    done = cli("read", "x", "--from", later, "--to", earlier)
+    assert (done.exit_code, done.stdout) == (0, "")
+    assert f"--from {later} is later than --to {earlier}" in done.stderr
+    cli.ok("read", "x", "--from", earlier, "--to", later)
+    cli.ok("read", "x", "--from", later, "--to", later)
+
+
 TIMES = [1_766_000_005_000_000, 1_766_000_001_000_000, 4_000_000_000_000_000, None]
 
 

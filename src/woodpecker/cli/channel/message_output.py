@@ -12,7 +12,7 @@ from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.templates import templated, time_bytes
-from woodpecker.cli.common.times import warn_of_early_end
+from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
@@ -71,11 +71,18 @@ def _as_typed(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
+def _is_reversed(start: str | Place, stop: str | Place | None) -> bool:
+    """Whether both are times or both are positions, and the start is the later one."""
+    if isinstance(start, str) or stop is None or isinstance(stop, str):
+        return False
+    first, last = parse_stop(start), parse_stop(stop)
+    return first.form == last.form and (first.value, first.index) > (last.value, last.index)
+
+
 async def _reachable(
-    client: StreamingClient, channel: Channel, request: Request
+    client: StreamingClient, channel: Channel, request: Request, stop: str | Place | None
 ) -> tuple[str | Place | None, int | None]:
     """Return an end that needs no waiting, and a tick below which all printed messages must be."""
-    stop = end_of(request.end)
     if request.follow or stop is None or isinstance(stop, str):
         return stop, None
     if isinstance(stop, datetime | Tick):
@@ -97,7 +104,10 @@ async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> 
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
     start, write, left = request.begin, request.writer(channel), request.limit
-    stop, below_tick = await _reachable(client, channel, request)
+    end = end_of(request.end)
+    if _is_reversed(start, end):
+        warn_of_reversed_range(request.start, request.end)
+    stop, below_tick = await _reachable(client, channel, request, end)
     if left == 0:
         return
     async with channel.consume_batches(start, end=stop, where=request.where or ANYTHING) as batches:

@@ -14,7 +14,7 @@ from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import Lines
 from woodpecker.cli.common.documents import Document, Documents, documents_in
 from woodpecker.cli.common.feed import Feed
-from woodpecker.cli.common.output import counted
+from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.sources import Source
 from woodpecker.client.entry import Entry
 from woodpecker.errors import Overloaded, WoodpeckerError
@@ -196,12 +196,13 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> 
 
 async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[Message]]:
     is_plain = request.form is Form.LINES and request.key_from is None
+    warned: set[str] = set()
     if feed is None:
         texts = [text for text in request.source if isinstance(text, bytes)]
         if is_plain:
             yield [_plain(text, request) for text in texts]
         else:
-            yield [_message(found, request) for found in documents_in(texts)]
+            yield [_message(found, request, warned) for found in documents_in(texts)]
     elif is_plain:
         lines = Lines()
         while chunk := await feed.read():
@@ -211,19 +212,26 @@ async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[M
     else:
         documents = Documents()
         while chunk := await feed.read():
-            yield [_message(found, request) for found in documents.cut(chunk)]
-        yield [_message(found, request) for found in documents.rest()]
+            yield [_message(found, request, warned) for found in documents.cut(chunk)]
+        yield [_message(found, request, warned) for found in documents.rest()]
 
 
 def _plain(payload: bytes, request: Request) -> Message:
     return Message(payload, key=request.key, type=request.type)
 
 
-def _message(found: Document, request: Request) -> Message:
+def _message(found: Document, request: Request, warned: set[str]) -> Message:
     if request.form is Form.JSONL:
         message = message_from_json(*found)
         key = request.key or message.key
         type_ = request.type or message.type
+        for field, own, used in (("key", message.key, key), ("type", message.type, type_)):
+            if own not in (None, used) and field not in warned:
+                warned.add(field)
+                warn(
+                    f"--{field} replaces the {field} that line {found.line} has, and that of every "
+                    f"later line: leave out --{field} to keep them"
+                )
         return Message(message.payload, key=key, properties=message.pairs, type=type_)
     assert request.key_from is not None
     key = key_in(found.data, request.key_from, found.line)

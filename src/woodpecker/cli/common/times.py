@@ -52,6 +52,11 @@ def warn_of_early_end(text: str | None, next_seq: int | None = None) -> None:
     warn(f"--to {text} is {where}: printing what exists now (--follow waits for the rest){hint}")
 
 
+def warn_of_reversed_range(start: str | None, end: str | None) -> None:
+    """Explain that nothing lies between ``--from`` and ``--to``."""
+    warn(f"--from {start} is later than --to {end}, so nothing is printed: swap them")
+
+
 def meant_unit(time_us: int) -> str | None:
     """The unit that a number of "microseconds" was probably counted in: it names a day of this century then."""
     for unit, in_a_second in (("seconds", 1), ("milliseconds", 1000)):

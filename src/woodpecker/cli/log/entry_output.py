@@ -12,7 +12,7 @@ from woodpecker.cli.common.entry_records import lines_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.templates import templated, time_bytes
-from woodpecker.cli.common.times import warn_of_early_end
+from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.cli.log.positions import end_of, start_of
 from woodpecker.client.batch import Batch
 from woodpecker.client.client import Client
@@ -39,7 +39,9 @@ async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
     log = await open_log(client, request.name, "consume")
     start = await start_of(client.environment, log, request.start)
     end = end_of(request.end)
-    if not request.follow:
+    if _is_reversed(start, end):
+        warn_of_reversed_range(request.start, request.end)
+    elif not request.follow:
         await _warn_if_beyond(client, log, end, request)
     batches = log.read_batches(start, end, follow=request.follow)
     left = request.limit
@@ -57,6 +59,12 @@ async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
                 if left == 0:
                     break
     out.flush()
+
+
+def _is_reversed(start: object, end: object) -> bool:
+    if isinstance(start, datetime) and isinstance(end, datetime):
+        return start > end
+    return isinstance(start, int) and isinstance(end, int) and start > end
 
 
 async def _warn_if_beyond(client: Client, log: Log, end: object, request: Request) -> None:
