@@ -20,7 +20,7 @@ from woodpecker.client.chain import ChainScan
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.deletion import delete_log
 from woodpecker.client.environment import Environment
-from woodpecker.client.export import ExportReport, Progress
+from woodpecker.client.export import OBJECTS_AHEAD_BYTES, OBJECTS_AT_ONCE, ExportReport, Progress
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
@@ -36,6 +36,7 @@ from woodpecker.core.transitions import apply
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.metadata.history import History
 from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.waves import in_waves
 
 READ_BYTES = 4 << 20
 LISTING_TIMEOUT_MS = 120_000
@@ -378,15 +379,20 @@ class _Writing:
         """Objects of layers above, and cursors."""
         log_id, cursors = self._manifest.log_id, cursors_of(self._env)
         written = set[str]()
+        wave: list[tuple[str, Buffer]] = []
         while True:
             kind, payload, where = await self._frames.next()
+            is_large = sum(len(data) for _, data in wave) >= OBJECTS_AHEAD_BYTES
+            if kind != form.OBJECT or len(wave) == OBJECTS_AT_ONCE or is_large:
+                await in_waves(self._write_object, wave, OBJECTS_AT_ONCE)
+                wave = []
             if kind == form.TAIL:
                 await self._wait_until_listed(written)
                 return
             if kind == form.OBJECT:
                 name, data = form.unpack_named(payload, where=where)
                 key = keys.caller_object(log_id, name)
-                await self._objects.write_stream(key, _once(data))
+                wave.append((key, data))
                 written.add(key)
             elif kind == form.CURSOR:
                 name, data = form.unpack_named(payload, where=where)
@@ -395,6 +401,10 @@ class _Writing:
                 if holders_of(name, cursor) is None:
                     cursor = replace(cursor, position=min(cursor.position, self._manifest.next_seq))
                     await cursors.change(log_id, name, partial(_always, cursor))
+
+    async def _write_object(self, keyed: tuple[str, Buffer]) -> None:
+        key, data = keyed
+        await self._objects.write_stream(key, _once(data))
 
     async def _wait_until_listed(self, missing: set[str]) -> None:
         """Some stores list new objects late, and a restore finds its checkpoints by listing them."""

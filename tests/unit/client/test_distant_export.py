@@ -1,6 +1,7 @@
 """An export from a distant bucket ends, is complete, and reads each object once, many at a time."""
 
 import asyncio
+import random
 from collections import Counter
 from contextlib import suppress
 
@@ -93,8 +94,14 @@ def test_small_objects(tmp_path):
             assert report.objects == COUNT
             assert gets.under(keys.objects_prefix(log.log_id)) == [1] * COUNT
             assert gets.most >= 8
+
+            began_ms = bucket.runtime.monotonic_ms()
             await client.import_log("copy", str(tmp_path / "file"))
-            assert bytes(await (await client.open_log("copy")).objects.get("part-7")) == b"7"
+            put_ms = 1000 * STEADY.latency_s("put", random.Random(0))
+            assert (bucket.runtime.monotonic_ms() - began_ms) / put_ms < COUNT / 8
+            copy = await client.open_log("copy")
+            for number in range(COUNT):
+                assert bytes(await copy.objects.get(f"part-{number}")) == b"%d" % number
 
     run_model(work, STEADY)
 
