@@ -39,4 +39,6 @@ def test_an_option_that_cannot_be_applied_is_refused(tmp_path, monkeypatch, flag
     # Without the refusal a whole benchmark would run, for minutes.
     for start in ("bench.target.make_target", "host.machine.load_average"):
         monkeypatch.setattr(f"woodpecker.{start}", lambda *_: pytest.fail("it was not refused"))
-    assert flag in Cli(str(tmp_path / "store")).fails(3, flag, tmp_path.as_uri(), "bench", *words)
+    done = Cli(str(tmp_path / "store"))(flag, tmp_path.as_uri(), "bench", *words)
+    assert done.exit_code == 3
+    assert flag in done.stderr.splitlines()[-1]

@@ -26,7 +26,7 @@ def service(tmp_path):
 async def test_from_other_shells_and_to_an_orderly_end(service, tmp_path):
     ready = await service.start()
     assert ready["address"] == service.address
-    assert set(ready) == {"role", "node", "address", "http", "store", "pid", "kafka"}
+    assert set(ready) == {"role", "node", "address", "http", "store", "pid", "kafka", "workers"}
     store = tmp_path / "store"
 
     def shell(*args, stdin=b""):
@@ -68,7 +68,7 @@ async def test_from_other_shells_and_to_an_orderly_end(service, tmp_path):
     assert "done" in await shell("broadcast", "b1", "--to", "orders", "--payload", "hi")
     assert (await shell("consume", "orders")).endswith("hi\n")
     assert await service.page("/readyz") == "ready\n"
-    assert 'woodpecker_stream_assignments{state="serving"} 4.0' in await service.page("/metrics")
+    assert 'woodpecker_stream_assignments{state="serving"} 1.0' in await service.page("/metrics")
     await shell("channel", "delete", "orders", "--yes")
     listed = json.loads(await shell("--output", "json", "channel", "list"))
     assert [channel["name"] for channel in listed] == ["many-1", "many-2", "many-3"]
