@@ -111,9 +111,9 @@ async def at_half_capacity(
         say("batches")
         batches = await _batches((channel, log), wanted)
         say("capacity")
-        one_by_one = partial(_one_by_one, channel, Payloads(wanted.size))
-        found = await in_turn({"": one_by_one}, wanted.plan, warm_up=("",), warm_up_s=0.3)
-        rate = rate_figures(found[""])["entries_s"] / 2
+        # Single messages cannot be faster than batches, so this rate overloads the channel.
+        (flooded,) = await _at_rate((channel,), wanted, batches[0].figures["entries_s"])
+        rate = flooded.figures["entries_s"] / 2
         say(f"at {rate:,.0f}/s")
         return batches, await _at_rate((channel, log), wanted, rate)
 
@@ -217,19 +217,6 @@ async def _batches(carriers: Sequence[Carrier], wanted: StreamPlan) -> list[Row]
         )
         for name, slices in found.items()
     ]
-
-
-async def _one_by_one(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:
-    """Send single messages as fast as they are taken, until the consumer has them all."""
-    async with _receiving(carrier) as received:
-        begin, count = now(), 0
-        while now() - begin < seconds:
-            for _ in range(BATCH_MESSAGES):
-                await carrier.send(payloads.next())
-            count += BATCH_MESSAGES
-            await received.wait_for(count - BATCH_MESSAGES * (BATCHES_AT_ONCE - 1))
-        await received.wait_for(count)
-    return Slice(entries=count, seconds=now() - begin)
 
 
 async def through(carrier: Carrier, payloads: Payloads, seconds: float) -> Slice:

@@ -27,6 +27,10 @@ PLAN = Plan(pairs=1, seconds=0.05)
         (Found(goal=TIMES, value=1.4), "| alone | 1.40x | | 1.30x, missed |"),
         (Found(goal=RATE, value=1200), "| read | 1,200 MB/s | | 900 MB/s |"),
         (Found(goal=RATE, value=240), "| read | 240 MB/s | | 900 MB/s, missed |"),
+        (
+            Found(goal=Goal("bill", 650, "$ a month"), value=700),
+            "| bill | $700 a month | | $650 a month, missed |",
+        ),
         (Found(goal=Goal("p99", None, " ms"), value=4.25), "| p99 | 4.2 ms | | |"),
     ],
 )

@@ -30,12 +30,14 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 
 LIMIT = 200
-COST = Goal(
-    "three members, 200/s keyed, PUT 60 ms, defaults, metadata elsewhere", 650, " $ a month"
-)
+COST = Goal("three members, 200/s keyed, PUT 60 ms, defaults, metadata elsewhere", 650, "$ a month")
 LATENCY = Goal("the same, p50 against 16 logs", 1, "x")
-MODEL = Goal("the same, metadata in the bucket, native producers (model)", 650, " $ a month")
-LIMITED = Goal(f"the same with `--max-cost-per-month {LIMIT}`, distance from it", 10, " %")
+MODEL = Goal(
+    "three members, 200/s, defaults, metadata in the bucket, native producers (model)",
+    650,
+    "$ a month",
+)
+LIMITED = Goal(f"the same with `--max-cost-per-month {LIMIT}`, deviation", 10, " %")
 LIMITED_P99 = Goal("the same, p99", 1000, " ms")
 
 MEMBERS, PARTITIONS, RATE, PUT_MS = 3, 32, 200.0, 60.0
@@ -101,7 +103,6 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
             ours=f"{p50:.0f} ms (p99 {usual.latency_ms('p99'):.0f})",
             limit=f"{wide_p50:.0f} ms (p99 {wide.latency_ms('p99'):.0f})",
         ),
-        Found(goal=MODEL, value=model, limit=f"16 logs: ${wide_model:,.0f}"),
         Found(
             goal=LIMITED, value=100 * abs(limited.cost / LIMIT - 1), ours=f"${limited.cost:,.0f}"
         ),
@@ -110,6 +111,7 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
             value=limited.latency_ms("p99"),
             ours=f"p50 {limited.latency_ms('p50'):.0f} ms",
         ),
+        Found(goal=MODEL, value=model, limit=f"16 logs: ${wide_model:,.0f}"),
     ]
 
 

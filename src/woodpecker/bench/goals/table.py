@@ -50,4 +50,5 @@ class Found:
 
 def _text(value: float, unit: str) -> str:
     digits = 0 if value >= 20 else 2 if unit in ("", "x") else 1
-    return f"{value:,.{digits}f}{unit}"
+    number = f"{value:,.{digits}f}"
+    return f"${number}{unit[1:]}" if unit.startswith("$") else f"{number}{unit}"
