@@ -26,6 +26,9 @@ STOPPED_S = 1.0
 
 LAUNCH = Path(__file__).with_name("launch.py")
 
+# Every second port stays unused, for the second worker of ``up --workers``.
+_PORTS = range(12_000, 22_000, 2)
+_RANGES = 5
 _given_ports: set[int] = set()
 
 
@@ -74,14 +77,15 @@ def wait_until_stopped(pid: int) -> None:
 
 
 def free_port(*, beside: int = 0) -> int:
-    """A loopback port free now, not given before; ``beside``: port + beside is free as well."""
-    for _ in range(1000):
-        if beside:  # below the range from which the system picks by itself, here and with beside
-            port = random.randrange(12_000, 22_000)
-        else:
-            with socket.socket() as probe:
-                probe.bind(("127.0.0.1", 0))
-                port = int(probe.getsockname()[1])
+    """Return a free loopback port that was not returned before. Port + ``beside`` is free too.
+
+    The port lies below the range of outgoing connections, which could take it before its server
+    starts or restarts. Each worker of pytest-xdist prefers a range of its own, for the same reason.
+    """
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    own = _PORTS[int(worker) % _RANGES :: _RANGES] if worker.isdigit() else _PORTS
+    for attempt in range(1000):
+        port = random.choice(own if attempt < 100 else _PORTS)
         if port not in _given_ports and all(_is_free(p) for p in {port, port + beside}):
             _given_ports.add(port)
             return port
