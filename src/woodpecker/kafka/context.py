@@ -35,7 +35,7 @@ class Brokers(Protocol):
     def cluster_id(self) -> str:
         """The cluster id, which is the same on every broker and never changes."""
 
-    def all(self, listener: str) -> Sequence[BrokerAddress]:
+    async def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Return the live brokers with their addresses for that listener, ordered by id."""
 
     async def answers(self, node: str) -> bool:

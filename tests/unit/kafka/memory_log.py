@@ -133,7 +133,7 @@ class MemoryLog:
     async def answers(self, node):
         return self.is_alive
 
-    def all(self, listener):
+    async def all(self, listener):
         host, port = self.address
         return [BrokerAddress(number=1, node=NODE, host=host, port=port)]
 

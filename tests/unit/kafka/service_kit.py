@@ -157,7 +157,7 @@ class Service:
             quotas=self.node.quotas,
         )
 
-    def all(self, listener):
+    async def all(self, listener):
         return [BrokerAddress(number=1, node=standalone.NAME, host="localhost", port=9092)]
 
     async def answers(self, node):

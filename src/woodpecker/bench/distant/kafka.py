@@ -111,7 +111,7 @@ class _NoBrokers:
 
     cluster_id = "model"
 
-    def all(self, listener: str) -> Sequence[BrokerAddress]:
+    async def all(self, listener: str) -> Sequence[BrokerAddress]:
         return ()
 
     async def answers(self, node: str) -> bool:

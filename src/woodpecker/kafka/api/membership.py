@@ -69,7 +69,7 @@ async def _find_home(context: RequestContext, group: str) -> FindCoordinatorResp
         return FindCoordinatorResponse(
             error_code=group_error_of(error), error_message=error.message
         )
-    for broker in context.brokers.all(context.session.listener):
+    for broker in await context.brokers.all(context.session.listener):
         # The map names a dead member for a few seconds, and franz-go gives up if it is sent there
         # twice.
         if broker.node == node and await context.brokers.answers(node):

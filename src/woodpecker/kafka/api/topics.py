@@ -52,7 +52,7 @@ _log = logging.getLogger("woodpecker.kafka")
 
 async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
     """Describe brokers and topics, creating missing topics if client and settings allow it."""
-    brokers = context.brokers.all(context.session.listener)
+    brokers = await context.brokers.all(context.session.listener)
     numbers = {broker.node: broker.number for broker in brokers}
     if request.topics is None:
         known = await _all(context)

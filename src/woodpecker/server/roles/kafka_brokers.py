@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
@@ -18,7 +19,9 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import DescribeCluster
 
-FRESH_MS = 5_000
+FRESH_MS = 250
+PATIENCE_MS = 1_000
+RETRY_MS = 5_000
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -26,9 +29,10 @@ _log = logging.getLogger("woodpecker.kafka")
 class BrokerList:
     """Lists the live brokers for Kafka clients. It implements the ``Brokers`` port.
 
-    Each member gets its broker id once. Requests are answered from memory, and a list older than
-    ``FRESH_MS`` is refreshed in the background. That is enough, because clients ask again when an
-    address does not respond.
+    Each member gets its broker id once. A request waits for a refresh if the list is older than
+    ``FRESH_MS``, because members must agree: librdkafka drops a broker that a response omits, and a
+    consumer that loses its Metadata request that way does not join its group for five minutes. If
+    the refresh takes longer than ``PATIENCE_MS``, requests get the last list until it ends.
 
     Call ``register``, then ``start``, and finally ``close``, all on one event loop.
     """
@@ -50,6 +54,8 @@ class BrokerList:
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
         self._looked_ms = float("-inf")
         self._wanted = asyncio.Event()
+        self._refreshed = asyncio.Event()
+        self._patient_until_ms: float | None = None  # set while requests wait for a refresh
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -79,10 +85,10 @@ class BrokerList:
         """Stop the background refresh."""
         await cancel_and_wait(self._task)
 
-    def all(self, listener: str) -> Sequence[BrokerAddress]:
+    async def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Return the live brokers with their addresses for the named listener."""
         if self._env.runtime.monotonic_ms() > self._looked_ms + FRESH_MS:
-            self._wanted.set()
+            await self._wait_for_refresh()
         return [
             BrokerAddress(number=broker.number, node=broker.node, host=host, port=port)
             for broker in self._known.brokers
@@ -99,18 +105,34 @@ class BrokerList:
         address = next((entry.address for entry in entries if entry.node == node), "")
         return bool(address) and (await self._probe.reach(address)).is_there
 
+    async def _wait_for_refresh(self) -> None:
+        now_ms = self._env.runtime.monotonic_ms()
+        if self._patient_until_ms is None:
+            self._patient_until_ms = now_ms + PATIENCE_MS
+            self._refreshed.clear()
+            self._wanted.set()
+        if now_ms < self._patient_until_ms:
+            with suppress(TimeoutError):
+                async with asyncio.timeout((self._patient_until_ms - now_ms) / 1000):
+                    await self._refreshed.wait()
+
     async def _follow(self) -> None:
         while True:
             await self._wanted.wait()
             self._wanted.clear()
-            self._looked_ms = self._env.runtime.monotonic_ms()
+            began_ms = self._env.runtime.monotonic_ms()
             try:
                 await self._look()
+                self._looked_ms = began_ms
             except WoodpeckerError as error:
+                self._looked_ms = self._env.runtime.monotonic_ms() + RETRY_MS
                 _log.warning(
                     "the list of members cannot be read, Kafka's clients get the last one: %s",
                     error,
                 )
+            if not self._wanted.is_set():
+                self._patient_until_ms = None
+                self._refreshed.set()
 
     async def _look(self) -> None:
         state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")

@@ -1,0 +1,67 @@
+"""All members name the same brokers, because librdkafka drops a broker that a response omits."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from tests.unit.streaming.node.kit import Cluster
+from tests.unit.streaming.test_wrong_clocks import service
+
+from woodpecker.server.roles.kafka_brokers import PATIENCE_MS, BrokerList
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@asynccontextmanager
+async def two_members():
+    """Yield a function that starts a member's list of brokers, and what lets lookups proceed."""
+    cluster, may_look = Cluster(), asyncio.Event()
+    may_look.set()
+
+    async def of_other_stores(_addresses):
+        await may_look.wait()
+        return set()
+
+    async with service(cluster, members=2) as (client, _), AsyncExitStack() as stack:
+        await client.create_channel("events")
+
+        async def start(node):
+            site = cluster.site()
+            await site.client.open()
+            records = StreamRecords(site.store, site.runtime)
+            brokers = BrokerList(records, client.environment, node, of_other_stores)
+            await brokers.register([("", node, 9092)])
+            brokers.start()
+            stack.push_async_callback(brokers.close)
+            return brokers
+
+        yield start, may_look
+
+
+async def nodes_of(brokers):
+    return [broker.node for broker in await brokers.all("")]
+
+
+@on_virtual_time
+async def test_the_first_response_after_a_member_has_joined_names_it():
+    async with two_members() as (start, _):
+        first = await start("m0")
+        assert await nodes_of(first) == ["m0"]
+        second = await start("m1")
+        assert await nodes_of(second) == ["m0", "m1"]
+        await asyncio.sleep(1)
+        assert await nodes_of(first) == ["m0", "m1"]
+
+
+@on_virtual_time
+async def test_a_refresh_that_hangs_delays_only_the_first_requests():
+    async with two_members() as (start, may_look):
+        first, clock = await start("m0"), asyncio.get_running_loop().time
+        await nodes_of(first)
+        await asyncio.sleep(10)
+        may_look.clear()
+        began = clock()
+        for _ in range(5):
+            assert await nodes_of(first) == ["m0"]
+        assert clock() - began < 2 * PATIENCE_MS / 1000
