@@ -98,6 +98,9 @@ def _main(name: str, base: str, pairs: str, seconds: str, loop: str) -> None:
             result = runner.run(_measure(name, base, plan))
     except WoodpeckerError as error:
         sys.exit(str(error))
+    # The whole table takes long, and a later part may fail.
+    if not isinstance(result, str):
+        sys.stderr.writelines(f"{name}: {one.line()}\n" for one in result)
     Path(base, RESULT).write_text(json.dumps(result, default=asdict))
 
 
