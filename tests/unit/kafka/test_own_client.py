@@ -24,7 +24,8 @@ async def test_a_tls_connection_is_closed_when_its_block_ends(tmp_path):
         has_ended.set()
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=serving) as server:
-        tls = ssl.create_default_context(cafile=files.ca_file)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(files.ca_file)
         async with KafkaClient(*server.sockets[0].getsockname(), tls=tls) as client:
             connection = client._writer.get_extra_info("socket")
         assert connection.fileno() == -1

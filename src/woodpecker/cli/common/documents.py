@@ -38,10 +38,10 @@ def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
         return msgspec.json.decode(data)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
-    except UnicodeDecodeError as error:
-        wrong = error.object[error.start]
-        raise ValueError(f"the byte 0x{wrong:02x} is not UTF-8; save the input as UTF-8") from None
     except ValueError as error:
+        # Only some versions of msgspec say which byte is not UTF-8.
+        if isinstance(error, UnicodeDecodeError) or "UTF-8" in str(error):
+            _refuse_other_encodings(data)
         at = _AT_BYTE.search(str(error))
         if at is None:
             raise
@@ -53,6 +53,14 @@ def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
         if "trailing characters" in str(error):
             raise ValueError(f"{error}; end each document with a line feed") from None
         raise
+
+
+def _refuse_other_encodings(data: bytes) -> None:
+    try:
+        data.decode()
+    except UnicodeDecodeError as error:
+        wrong = data[error.start]
+        raise ValueError(f"the byte 0x{wrong:02x} is not UTF-8; save the input as UTF-8") from None
 
 
 def _depth(data: bytes) -> int:
