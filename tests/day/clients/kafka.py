@@ -31,6 +31,7 @@ REASONS = {
 TRANSIENT = {
     KafkaError._TRANSPORT,
     KafkaError._TIMED_OUT,
+    KafkaError._NOENT,  # none of the partitions has a leader just now
     KafkaError.LEADER_NOT_AVAILABLE,
     KafkaError.NOT_LEADER_FOR_PARTITION,
     KafkaError.NOT_COORDINATOR,
