@@ -315,6 +315,7 @@ BINARY = [
         make=stream_samples.encode_columns,
         value=stream_samples.COLUMNS,
     ),
+    # Commit 2bbd1ab first wrote this format.
     Golden(
         file="stream-broadcast-sized.v1",
         make=lambda: encode_column(stream_samples.SIZED_BROADCAST),
