@@ -34,7 +34,8 @@ def clean_env(**more: str) -> dict[str, str]:
     """No settings of whoever runs the tests."""
     strange = ("WOODPECKER_", "XDG_", "AWS_")
     keep = {k: v for k, v in os.environ.items() if not k.startswith(strange)}
-    return {**keep, "PYTHONPATH": str(SRC), **more}
+    # Without keys, the SDK would ask the cloud's metadata service for the machine's role.
+    return {**keep, "PYTHONPATH": str(SRC), "AWS_METADATA_ENDPOINT": "http://127.0.0.1:9", **more}
 
 
 def command(
