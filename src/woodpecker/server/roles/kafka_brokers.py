@@ -31,7 +31,7 @@ class BrokerList:
 
     Each member gets its broker id once. A request waits for a refresh if the list is older than
     ``FRESH_MS``, because members must agree: librdkafka drops a broker that a response omits, and a
-    consumer that loses its Metadata request that way does not join its group for five minutes. If
+    consumer that loses its Metadata request that way is stuck before joining its group. If
     the refresh takes longer than ``PATIENCE_MS``, requests get the last list until it ends.
 
     Call ``register``, then ``start``, and finally ``close``, all on one event loop.
