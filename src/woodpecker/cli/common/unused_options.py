@@ -155,7 +155,7 @@ def _unused(line: CommandLine) -> Iterator[str]:
                 yield from (f"{option} has no effect: {rule.reason}" for option in typed)
 
 
-def _typed_in(ctx: Any) -> dict[str, Any]:  # noqa: ANN401
+def _typed_in(ctx: Any) -> dict[str, Any]:  # noqa: ANN401  click's or typer's own context
     return {
         parameter.opts[0]: ctx.params[parameter.name]
         for parameter in ctx.command.params

@@ -283,5 +283,5 @@ def from_data(data: Data) -> Iterator[Message]:
         message._index = index  # noqa: SLF001
         message._low = low  # noqa: SLF001
         message._term = term  # noqa: SLF001
-        message._offset_shift = shift  # noqa: SLF001
+        message._offset_shift = shift  # noqa: SLF001  only this module sets it
         yield message
