@@ -220,12 +220,21 @@ class Tenant:
         assert [one for one in found if one not in self.unknown] == self.acked_in_kafka
 
     def _all_in_kafka(self) -> list[bytes]:
-        consumer = Consumer(self._options(**{"group.id": f"{self._name}.readers"}))
-        place = TopicPartition(f"{self._name}.k", 0, 0)
-        _, end = consumer.get_watermark_offsets(place, timeout=KAFKA_S)
-        consumer.assign([place])
+        settings = {"group.id": f"{self._name}.readers", "enable.partition.eof": True}
+        consumer = Consumer(self._options(**settings))
+        consumer.assign([TopicPartition(f"{self._name}.k", 0, 0)])
+        # The partition may be moving to the restarted member. A consumer waits for its new leader,
+        # whereas a query for the end offset fails at once.
         found: list[bytes] = []
-        while len(found) < end:
-            found += [one.value() for one in consumer.consume(end - len(found), 1)]
-        consumer.close()
-        return found
+        try:
+            while True:
+                message = consumer.poll(1)
+                if message is None:
+                    continue
+                if message.error() is None:
+                    found.append(message.value())
+                    continue
+                assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
+                return found
+        finally:
+            consumer.close()
