@@ -2,8 +2,8 @@
 
 A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 digest of the rest.
 The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
-Format 1 ends before ``counted_from``. It is written as long as no offsets are counted, so that the
-previous release can still read it.
+The format is the feature level of the log, so that every release that knows the level can read it.
+Format 1 ends before ``counted_from``, and format 2 ends with ``kept``.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -25,8 +25,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import Marks
 
 MAGIC = b"WPSC"
-FORMAT = 2
-UNCOUNTED = 1
+FORMAT = 3
 ROWS_A_STEP = 200
 _DIGEST_AT = 5
 _BODY_AT = 21
@@ -69,7 +68,8 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
 }
-_NAMES = {FORMAT: _Fold.__struct_fields__, UNCOUNTED: _Fold.__struct_fields__[:16]}
+_FIELDS = _Fold.__struct_fields__
+_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS}  # by format
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -101,7 +101,7 @@ def encoding(fold: Fold) -> Generator[None, None, bytes]:
         parts.append(part)
 
     stored = fold.checkpoint()
-    version = UNCOUNTED if fold.counted_from < 0 else FORMAT
+    version = 1 if fold.counted_from < 0 else min(max(fold.features, 2), FORMAT)
     add(_array_head(len(_NAMES[version])))
     for name in _NAMES[version]:
         value = stored[name]

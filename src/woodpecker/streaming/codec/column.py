@@ -142,8 +142,12 @@ class _Kind:
     decode: Callable[[Any], Any]
 
 
-def _kind(number: int, body: type[Any], wire: type[Any] = _Head) -> _Kind:
+def _kind(number: int, body: type[Any], wire: type[Any] | None = None) -> _Kind:
+    """Describe a kind. Without ``wire``, its fields are stored as ``body`` declares them."""
     names = body.__struct_fields__
+    if wire is None:
+        declared = [(field.name, field.type) for field in msgspec.structs.fields(body)]
+        wire = msgspec.defstruct(body.__name__, declared, bases=(_Head,))
     getter = attrgetter(*names) if names else None
     values = _values_of(getter, len(names))
     if body in _WITH_ROWS:

@@ -181,6 +181,17 @@ class PchannelLeader:
             self._level = level
             await self.record_term()
 
+    async def has_level(self, level: int) -> bool:
+        """Return whether this log may hold records of a feature level [C49].
+
+        If the store's level was raised meanwhile, the log records that first.
+
+        Raises: the error that ended the writer; Unavailable.
+        """
+        if self.sequencer.fold.features < level:
+            await self.follow_level()
+        return self.sequencer.fold.features >= level
+
     async def record_close(self) -> None:
         """Stop admitting batches, write the close record and wait for it and all earlier batches.
 
