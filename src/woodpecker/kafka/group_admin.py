@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Self
 
-from woodpecker.codec.kafka_records import read_head, unpack
+from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.client import KafkaClient, Login, connect
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_in
@@ -357,7 +357,10 @@ class GroupAdmin:
         data = b"".join(found.records)
         if not data:
             return None
-        base = read_head(data).base_offset
+        head = read_head(data)
+        if head.attributes & CONTROL:  # only a gap is left
+            return None
+        base = head.base_offset
         try:
             records = unpack(data)
         except Corrupt:

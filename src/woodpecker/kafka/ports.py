@@ -1,7 +1,7 @@
 """The interfaces through which the Kafka broker uses the streaming node in its own process.
 
-Offsets are dense, count records, and never change. Whatever is acknowledged is durable. Every
-refusal is a ``Refused`` that carries Kafka's error code.
+Offsets count records and never change, but transactions and compaction leave gaps. Whatever is
+acknowledged is durable. Every refusal is a ``Refused`` that carries Kafka's error code.
 
 A ``Partition`` or ``GroupLog`` is valid for one term of its leader, so ask for it again after
 NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is thread-safe.
@@ -226,6 +226,7 @@ class StoredBatch(Struct, frozen=True, kw_only=True):
 
     ``data`` still has the producer's base offset (bytes 0 to 8) and leader epoch (bytes 12 to 16),
     so the sender must set both. Native messages come as uncompressed batches with both already set.
+    ``count`` is the number of offsets that the batch spans.
     """
 
     base_offset: int
@@ -238,7 +239,8 @@ class Fetched(Struct, frozen=True, kw_only=True):
     """Holds the result of fetching from one partition.
 
     Attributes:
-        batches: Whole batches in order. The first one, if any, holds the requested offset.
+        batches: Whole batches in order. The first one, if any, holds the requested offset or follows
+            the gap in which it lies. The last one may be a marker that ends a gap [C56].
         start: The log start offset.
         end: The offset after the last acknowledged record. It is both the high watermark and the
             last stable offset.

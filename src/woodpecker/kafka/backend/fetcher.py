@@ -3,6 +3,10 @@
 ``ChannelReader`` supplies the log batches. Each one that delivers messages carries its first offset
 (C34), and a native transaction has its offsets at its commit. Kafka's own batches are returned as
 they were stored, and native messages are packed into new ones.
+
+[C56] A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
+with a commit marker at the last of them. Connect and Streams wait until their position reaches the
+end of a partition, and would otherwise wait forever.
 """
 
 from __future__ import annotations
@@ -10,11 +14,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
+from woodpecker.codec.kafka_markers import commit_marker
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import View
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.streaming.core.batch_meta import BatchMeta, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -31,6 +36,7 @@ class Found:
     max_bytes: int
     batches: list[StoredBatch] = field(default_factory=list)
     size_bytes: int = 0
+    is_in_gap: bool = False  # whether offsets were skipped after the last batch
 
     def add(self, batch: StoredBatch) -> bool:
         """Add a batch if it fits or is the first, and return whether there is room for more."""
@@ -38,8 +44,19 @@ class Found:
             return False
         self.batches.append(batch)
         self.size_bytes += len(batch.data)
-        self.next = batch.base_offset + batch.count
+        self.next, self.is_in_gap = batch.base_offset + batch.count, False
         return self.size_bytes < self.max_bytes
+
+    def skip_to(self, offset: int) -> None:
+        """Pass over the offsets below ``offset``, which hold nothing for this consumer."""
+        if offset > self.next:
+            self.next, self.is_in_gap = offset, True
+
+    def finish(self) -> None:
+        """End the response with a marker if its last offsets were skipped [C56]."""
+        if self.is_in_gap:
+            marker = commit_marker()
+            self.add(StoredBatch(base_offset=self.next - 1, leader_epoch=-1, count=1, data=marker))
 
 
 class BatchFetcher:
@@ -156,6 +173,9 @@ class BatchFetcher:
         count = delivered(body, meta.count)
         if isinstance(body, Records):
             data: bytes | memoryview = piece.messages.payloads[0]
+        elif not isinstance(body, Data | Broadcast):
+            found.skip_to(column.offset + count)
+            return True
         else:
             whole = whole_of(await delivery_of(self._leader, piece))
             if len(whole.messages) != count:

@@ -110,7 +110,7 @@ class LedPartition:
     async def fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None
     ) -> Fetched:
-        """Return batches, starting with the one that holds ``offset``. Raises: Refused."""
+        """Return batches, starting with the first at or after ``offset``. Raises: Refused."""
         self._check()
         try:
             start = await self._locator.start(offset)
@@ -123,6 +123,7 @@ class LedPartition:
             if not await self._fetcher.at_tail(found) and not found.batches:
                 await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
             self._leader.counts.delivered(sum(batch.count for batch in found.batches))
+            found.finish()
             if not found.batches:
                 self._leader.check_ownership_if_stale()
         except OutOfRange as error:
