@@ -24,6 +24,7 @@ HOW_TO_GET = (
 # The framing of snappy-java is this magic, two versions, and then blocks with their lengths.
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = 16
+_XERIAL_BLOCK_BYTES = 32 << 10
 
 
 try:
@@ -124,6 +125,35 @@ CODECS: tuple[Callable[[bytes, int], bytes], ...] = (
     _snappy,
     _lz4,
     _zstd,
+)
+
+
+def compress(codec: int, plain: bytes | bytearray) -> bytes:
+    """Compress the records of a batch in the form that Java's producer uses.
+
+    Raises:
+        Corrupt: The codec is snappy and the ``kafka`` extra is not installed.
+    """
+    return _COMPRESSORS[codec](plain)
+
+
+def _to_snappy(plain: bytes | bytearray) -> bytes:
+    if snappy is None:
+        raise Corrupt(HOW_TO_GET)
+    out = bytearray(_XERIAL + struct.pack(">ii", 1, 1))
+    for at in range(0, len(plain), _XERIAL_BLOCK_BYTES):
+        block = bytes(snappy.compress_raw(bytes(plain[at : at + _XERIAL_BLOCK_BYTES])))
+        out += struct.pack(">i", len(block)) + block
+    return bytes(out)
+
+
+_COMPRESSORS: tuple[Callable[[bytes | bytearray], bytes], ...] = (
+    bytes,
+    lambda plain: zlib.compress(plain, wbits=31),
+    _to_snappy,
+    # Java's consumer reads only independent blocks.
+    lambda plain: lz4.frame.compress(plain, block_linked=False, store_size=False),
+    zstandard.compress,
 )
 
 

@@ -8,13 +8,13 @@ unpacked where they are needed, such as for native consumers and for look-ups by
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_compression import CODECS, crc32c, decompress, exceeds
+from woodpecker.codec.kafka_compression import CODECS, compress, crc32c, decompress, exceeds
 from woodpecker.errors import Corrupt
 
 # Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
@@ -29,6 +29,7 @@ MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
 RECORD_MIN_BYTES = 7
+STEP_RECORDS = 2_000  # a few milliseconds of parsing
 
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 
@@ -56,6 +57,7 @@ class BatchHead(Struct, frozen=True, kw_only=True):
 
     Attributes:
         size: The length of the whole batch in bytes.
+        span: The number of offsets that the batch covers. It is above ``count`` after compaction.
         newest_ms: The newest create time, or the first record's if the producer left it out.
         producer_id: The id of an idempotent producer, or -1.
         sequence: The sequence number of the first record.
@@ -66,6 +68,7 @@ class BatchHead(Struct, frozen=True, kw_only=True):
     leader_epoch: int
     attributes: int
     count: int
+    span: int
     base_ms: int
     newest_ms: int
     producer_id: int
@@ -96,6 +99,10 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
     head = read_head(data)
     if head.size != len(data):
         raise BadBatch(Defect.INVALID, "more or less than one record batch for a partition")
+    if head.span != head.count:
+        raise BadBatch(
+            Defect.INVALID, f"a batch of {head.count} records whose last is {head.span - 1}"
+        )
     if head.attributes & CONTROL:
         raise BadBatch(Defect.INVALID, "a control batch from a producer")
     if head.attributes & TRANSACTIONAL:
@@ -123,7 +130,7 @@ def read_head(data: memoryview | bytes) -> BatchHead:
         text = f"records of format {magic}: send format {MAGIC}, as clients since 2017 do"
         raise BadBatch(Defect.UNKNOWN_FORMAT, text)
     size = _LENGTH_FROM + length
-    if count < 1 or last != count - 1 or size < HEAD.size:
+    if count < 1 or last < count - 1 or size < HEAD.size:
         raise BadBatch(Defect.INVALID, f"a batch of {count} records whose last is {last}")
     return BatchHead(
         base_offset=base,
@@ -131,6 +138,7 @@ def read_head(data: memoryview | bytes) -> BatchHead:
         leader_epoch=epoch,
         attributes=attributes,
         count=count,
+        span=last + 1,
         base_ms=first_ms,
         newest_ms=newest_ms if attributes & APPEND_TIME else max(first_ms, newest_ms),
         producer_id=producer[0],
@@ -164,14 +172,7 @@ def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) ->
         Corrupt: The batch is damaged, unpacks to more than ``max_bytes``, or needs a codec that
             is not installed.
     """
-    try:
-        head = read_head(batch)
-    except BadBatch as error:
-        raise Corrupt(str(error)) from error
-    packed = bytes(memoryview(batch)[HEAD.size : head.size])
-    plain = decompress(head.attributes & 7, packed, max_bytes)
-    if head.count * RECORD_MIN_BYTES > len(plain):
-        raise Corrupt(f"{head.count} records in a batch of {len(plain)} bytes")
+    head, plain = _opened(batch, max_bytes)
     records, at = [], 0
     try:
         for _ in range(head.count):
@@ -182,6 +183,18 @@ def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) ->
     if head.attributes & APPEND_TIME:
         return [replace(record, time_ms=head.newest_ms) for record in records]
     return records
+
+
+def _opened(batch: bytes | memoryview, max_bytes: int) -> tuple[BatchHead, bytes]:
+    try:
+        head = read_head(batch)
+    except BadBatch as error:
+        raise Corrupt(str(error)) from error
+    packed = bytes(memoryview(batch)[HEAD.size : head.size])
+    plain = decompress(head.attributes & 7, packed, max_bytes)
+    if head.count * RECORD_MIN_BYTES > len(plain):
+        raise Corrupt(f"{head.count} records in a batch of {len(plain)} bytes")
+    return head, plain
 
 
 def _read_record(data: bytes, at: int, base_ms: int) -> tuple[Record, int]:
@@ -231,6 +244,110 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << shift
         shift += 7
     return (value >> 1) ^ -(value & 1), at + 1
+
+
+# --------------------------------------------------------------------------------------- compact
+
+
+class KeyedRecord(Struct, gc=False):
+    """Holds what compaction needs of a record, and where its bytes are in the unpacked batch."""
+
+    offset_delta: int
+    key: bytes | None
+    is_tombstone: bool
+    time_delta_ms: int
+    begin: int
+    end: int
+
+
+class OpenBatch:
+    """Reads the keys of a batch, and builds a copy with fewer records. Values are not parsed.
+
+    Raises:
+        Corrupt: As ``unpack``.
+    """
+
+    def __init__(self, batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> None:
+        self.head, self._plain = _opened(batch, max_bytes)
+        self._kept = bytearray()
+        self._kept_count = self._last_delta = 0
+        self._newest_delta_ms = -(1 << 63)
+
+    def steps(self) -> Iterator[list[KeyedRecord]]:
+        """Yield the records in short lists, between which the caller can let others run.
+
+        No record is yielded before all have been validated, so the first lists may be empty.
+
+        Raises:
+            Corrupt: A record is damaged, or the offset deltas do not fit the header.
+        """
+        if self.head.count > STEP_RECORDS:
+            yield from ([] for _ in self._parse())
+        yield from self._parse()
+
+    def keep(self, record: KeyedRecord) -> None:
+        """Add a record to the copy. Call it in the order of the records."""
+        self._kept += self._plain[record.begin : record.end]
+        self._kept_count += 1
+        self._last_delta = record.offset_delta
+        self._newest_delta_ms = max(self._newest_delta_ms, record.time_delta_ms)
+
+    def rebuilt(self) -> bytes:
+        """Return a batch of the kept records, of which there must be one.
+
+        It has the same base offset, base time, codec and producer, so the bytes of each record
+        stay valid. It ends at its last record [C65].
+        """
+        head = self.head
+        assert self._kept_count
+        newest_ms = head.newest_ms
+        if not head.attributes & APPEND_TIME:
+            newest_ms = max(-1, min(head.base_ms + self._newest_delta_ms, (1 << 63) - 1))
+        covered = _COVERED.pack(
+            head.attributes,
+            self._last_delta,
+            head.base_ms,
+            newest_ms,
+            head.producer_id,
+            head.producer_epoch,
+            head.sequence,
+            self._kept_count,
+        ) + compress(head.attributes & 7, self._kept)
+        length = _CRC_FROM - _LENGTH_FROM + len(covered)
+        start = _UNCOVERED.pack(head.base_offset, length, head.leader_epoch, MAGIC, crc32c(covered))
+        return start + covered
+
+    def _parse(self) -> Iterator[list[KeyedRecord]]:
+        at, last = 0, -1
+        for first in range(0, self.head.count, STEP_RECORDS):
+            records = []
+            for _ in range(min(STEP_RECORDS, self.head.count - first)):
+                try:
+                    record = _read_keyed(self._plain, at)
+                except IndexError:
+                    raise Corrupt("a record that ends behind its batch") from None
+                # Kafka's consumers number records by their deltas and native ones by counting, so
+                # a batch in which the two disagree has no offsets that compaction could keep.
+                if not last < record.offset_delta < self.head.span:
+                    raise Corrupt(f"a record with offset delta {record.offset_delta} after {last}")
+                at, last = record.end, record.offset_delta
+                records.append(record)
+            yield records
+
+
+def _read_keyed(data: bytes, begin: int) -> KeyedRecord:
+    size, at = _varint(data, begin)
+    end = at + size
+    delta_ms, at = _varint(data, at + 1)
+    delta, at = _varint(data, at)
+    key, at = _field(data, at)
+    value_size, at = _varint(data, at)
+    count, at = _varint(data, at + value_size if value_size > 0 else at)
+    for _ in range(2 * count):
+        at = _field(data, at)[1]
+    if not at <= end <= len(data):
+        raise IndexError
+    return KeyedRecord(delta, key, value_size < 0, delta_ms, begin, end)
 
 
 # ------------------------------------------------------------------------------------------ pack

@@ -7,16 +7,16 @@ delivered as one marked message, because readers must be able to get past it.
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.codec.kafka_records import Record, unpack
+from woodpecker.codec.kafka_records import Record, read_head, unpack
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.core.values import TOMBSTONE, Properties
 from woodpecker.streaming.frames import Data, Messages
 
 TYPE_HEADER = b"woodpecker.type"
 TIME = b"kafka.timestamp"  # create time, milliseconds since 1970
-TOMBSTONE = b"kafka.tombstone"  # the value is null, as opposed to empty
 UNREADABLE = b"kafka.unreadable"  # holds the reason; the payload is the whole batch
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -24,13 +24,13 @@ _log = logging.getLogger("woodpecker.streaming")
 
 def spread(data: Data) -> Data:
     """Turn a frame that holds one packed batch into a frame with one message per record."""
-    messages = unpacked(data.messages.payloads[0])
+    messages, indexes = indexed(data.messages.payloads[0])
     count = len(messages)
     return replace(
         data,
         seqs=[*data.seqs] * count,
         ticks=[*data.ticks] * count,
-        indexes=range(count),
+        indexes=indexes,
         messages=messages,
         packed=False,
     )
@@ -38,6 +38,11 @@ def spread(data: Data) -> Data:
 
 def unpacked(batch: bytes | memoryview) -> Messages:
     """Return the messages of a record batch, in order."""
+    return indexed(batch)[0]
+
+
+def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
+    """Return the messages of a record batch and the index of each, which compaction keeps [C65]."""
     try:
         records = unpack(batch)
     except Corrupt as error:
@@ -46,14 +51,19 @@ def unpacked(batch: bytes | memoryview) -> Messages:
             "kafka.unreadable; a Kafka client may be able to read it: %s",
             error,
         )
-        return Messages(payloads=[bytes(batch)], properties=[((UNREADABLE, str(error).encode()),)])
+        mark = ((UNREADABLE, str(error).encode()),)
+        return Messages(payloads=[bytes(batch)], properties=[mark]), range(1)
     types = [_type_of(record) for record in records]
-    return Messages(
+    messages = Messages(
         payloads=[record.value or b"" for record in records],
         keys=[record.key or b"" for record in records],
         properties=[_properties_of(record) for record in records],
         types=types if any(types) else (),
     )
+    # The offset deltas in a producer's batch are not validated, but those in a compacted one are.
+    if read_head(batch).span == len(records):
+        return messages, range(len(records))
+    return messages, [record.offset_delta for record in records]
 
 
 def _properties_of(record: Record) -> Properties:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.unpacking import TYPE_HEADER
 
@@ -21,8 +22,11 @@ def batch_of(messages: Messages, *, offset: int, ticks: Sequence[int], leader_ep
     records = []
     for index, payload in enumerate(messages.payloads):
         headers = messages.properties[index] if messages.properties else ()
+        value: bytes | None = payload
+        if not payload and is_tombstone(payload, headers):
+            value, headers = None, tuple(pair for pair in headers if pair[0] != TOMBSTONE)
         if messages.types and messages.types[index]:
             headers = (*headers, (TYPE_HEADER, messages.types[index].encode()))
         key = messages.keys[index] if messages.keys else b""
-        records.append(Record(index, ticks[index] // 1000, key or None, payload, headers))
+        records.append(Record(index, ticks[index] // 1000, key or None, value, headers))
     return pack(records, base_offset=offset, leader_epoch=leader_epoch)

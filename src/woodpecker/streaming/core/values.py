@@ -10,6 +10,13 @@ from itertools import repeat
 Properties = tuple[tuple[bytes, bytes], ...]
 
 TYPE_MAX_CHARS = 256  # of a message
+# The name of the property that marks a message as a tombstone, which Kafka calls a null value.
+TOMBSTONE = b"kafka.tombstone"
+
+
+def is_tombstone(payload: bytes | memoryview, properties: Properties) -> bool:
+    """Whether a message deletes its key. One that has a payload never does."""
+    return not payload and any(name == TOMBSTONE for name, _ in properties)
 
 
 @dataclass(frozen=True, slots=True, order=True)
