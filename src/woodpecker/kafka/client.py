@@ -14,20 +14,19 @@ from woodpecker.core.passes import user_pass
 from woodpecker.core.scram import ClientStart, ScramError
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.wire.apis import APIS
-from woodpecker.kafka.wire.frames import SIZE, write_request
+from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.kafka.wire.session_api import (
     ApiVersionsRequest,
     SaslAuthenticateRequest,
     SaslHandshakeRequest,
 )
-from woodpecker.kafka.wire.tables import Malformed, decode
+from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access import CLUSTER_USER
 
 TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"
-_CORRELATION_BYTES = 4
 _BY_REQUEST = {api.request: api for api in APIS.values()}
 
 
@@ -115,11 +114,11 @@ class KafkaClient:
         return bytes(answer.auth_bytes).decode(errors="replace")
 
     async def ask(self, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
-        """Send a request and return the response. The version defaults to the highest known one."""
+        """Send a request and return the response. The version defaults to ``Api.usual``."""
         assert self._reader is not None
         assert self._writer is not None
         api = _BY_REQUEST[type(request)]
-        version = api.last if version is None else version
+        version = api.usual if version is None else version
         number = next(self._numbers)
         self._writer.write(write_request(api.key, version, number, self._name, request))
         try:
@@ -131,7 +130,7 @@ class KafkaClient:
                 f"the Kafka server at {self.address} did not answer {api.name}: {str(error) or 'time-out'}"
             ) from error
         try:
-            return decode(api.response, version, data[_CORRELATION_BYTES:])
+            return read_response(api, version, data)
         except Malformed as error:
             raise Unavailable(f"{self.address} does not speak Kafka's protocol: {error}") from error
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -14,6 +14,7 @@ from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
 
 
@@ -52,11 +53,16 @@ class ConsumerQuotas(Protocol):
         """Stop counting the client."""
 
 
+async def _newest_level() -> int:
+    return LEVEL
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and a few settings.
 
-    With ``auto_create``, a missing topic is created when a client asks for it.
+    With ``auto_create``, a missing topic is created when a client asks for it. ``feature_level``
+    returns the store's level, which may be a moment old, and never raises.
     """
 
     session: Session
@@ -69,6 +75,7 @@ class RequestContext:
     authorizer: Authorizer
     quotas: ConsumerQuotas | None = None
     auto_create: bool = True
+    feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
     topic_names: TopicNames = field(default_factory=TopicNames)
 

@@ -10,8 +10,10 @@ from woodpecker.kafka.api import (
     commits,
     configs,
     fetch,
+    group_admin,
     login,
     membership,
+    offset_fetch,
     offsets,
     produce,
     topics,
@@ -44,11 +46,11 @@ _ANSWERS: dict[type[Any], Answer] = {
     groups_api.HeartbeatRequest: membership.heartbeat,
     groups_api.LeaveGroupRequest: membership.leave_group,
     groups_api.OffsetCommitRequest: commits.commit,
-    groups_api.OffsetFetchRequest: commits.fetch,
-    groups_api.OffsetDeleteRequest: commits.delete_offsets,
-    groups_api.ListGroupsRequest: commits.list_groups,
-    groups_api.DescribeGroupsRequest: commits.describe_groups,
-    groups_api.DeleteGroupsRequest: commits.delete_groups,
+    groups_api.OffsetFetchRequest: offset_fetch.fetch,
+    groups_api.OffsetDeleteRequest: group_admin.delete_offsets,
+    groups_api.ListGroupsRequest: group_admin.list_groups,
+    groups_api.DescribeGroupsRequest: group_admin.describe_groups,
+    groups_api.DeleteGroupsRequest: group_admin.delete_groups,
     acls_api.DescribeAclsRequest: acls.describe,
     session_api.SaslHandshakeRequest: login.begin,
     session_api.SaslAuthenticateRequest: login.authenticate,
@@ -63,7 +65,7 @@ async def answer(context: RequestContext, request: Request) -> object:
         HangUp: The connection must be closed, for example because the client has not logged in.
     """
     if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
-        return versions_offered(request)
+        return versions_offered(request, await context.feature_level())
     if (
         context.session.principal is None
         and type(request.body) not in _BEFORE

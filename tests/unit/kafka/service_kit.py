@@ -20,13 +20,13 @@ from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
-from woodpecker.kafka.wire.frames import SIZE, write_request
-from woodpecker.kafka.wire.tables import decode
+from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Quota
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import VirtualRuntime
 
@@ -76,25 +76,27 @@ class Wire(asyncio.Transport):
 
     abort = close
 
-    def send(self, request, *, step=1 << 20):
+    def send(self, request, version=None, *, step=1 << 20):
         """Sends a request in pieces of at most ``step`` bytes, without waiting for its answer."""
         api = API_OF[type(request)]
-        rest = memoryview(write_request(api.key, api.last, 1, self._name, request))
+        version = api.usual if version is None else version
+        rest = memoryview(write_request(api.key, version, 1, self._name, request))
         while rest and not self.is_closed:
             buffer = self._connection.get_buffer(-1)
             size = min(len(buffer), len(rest), step)
             buffer[:size], rest = rest[:size], rest[size:]
             self._connection.buffer_updated(size)
 
-    async def answer(self, kind):
+    async def answer(self, kind, version=None):
         """The next answer, which is to a request of this type. Raises EOFError after a hang-up."""
         (size,) = SIZE.unpack(await self._answers.readexactly(SIZE.size))
         data = memoryview(await self._answers.readexactly(size))
-        return decode(API_OF[kind].response, API_OF[kind].last, data[4:])
+        api = API_OF[kind]
+        return read_response(api, api.usual if version is None else version, data)
 
-    async def ask(self, request):
-        self.send(request)
-        return await self.answer(type(request))
+    async def ask(self, request, version=None):
+        self.send(request, version)
+        return await self.answer(type(request), version)
 
     async def create(self, topic, settings=None, partitions=1, **more):
         configs = [topics_api.TopicSetting(name=k, value=v) for k, v in (settings or {}).items()]
@@ -155,6 +157,7 @@ class Service:
             brokers=self,
             authorizer=service._member.authorizer,
             quotas=self.node.quotas,
+            feature_level=KnownLevel(self.records, self.runtime).get,
         )
 
     async def all(self, listener):

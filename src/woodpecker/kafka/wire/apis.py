@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 from woodpecker.kafka.wire import acls_api as acls
@@ -10,13 +11,20 @@ from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import session_api as session
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS
+
+NEVER = 0x7FFF
 
 
 @dataclass(frozen=True, slots=True)
 class Api:
     """Describes one API. Versions ``first`` to ``last`` are accepted.
 
-    ``offered`` is the lowest version that is advertised to clients, if it differs from ``first``.
+    Attributes:
+        offered: The lowest version that is advertised to clients, if it differs from ``first``.
+        flexible_from: The first flexible version.
+        levels: Maps a version to the feature level from which it and all later ones are advertised
+            [C49]. They are accepted at any level, so a handler that writes must check for itself.
     """
 
     key: int
@@ -26,6 +34,17 @@ class Api:
     first: int
     last: int
     offered: int | None = None
+    flexible_from: int = NEVER
+    levels: Mapping[int, int] = field(default_factory=dict, hash=False)
+
+    def last_at(self, level: int) -> int:
+        """Return the highest version advertised at a feature level. Below ``first``, none is."""
+        return min([self.last, *(at - 1 for at, needed in self.levels.items() if needed > level)])
+
+    @property
+    def usual(self) -> int:
+        """The highest version that every release accepts, or ``last`` if the API is newer."""
+        return self.last_at(0) if self.last_at(0) >= self.first else self.last
 
 
 API_VERSIONS = 18
@@ -40,8 +59,26 @@ _ALL = (
     Api(1, "Fetch", records.FetchRequest, records.FetchResponse, 4, 11),
     Api(2, "ListOffsets", records.ListOffsetsRequest, records.ListOffsetsResponse, 1, 5),
     Api(3, "Metadata", topics.MetadataRequest, topics.MetadataResponse, 0, 8),
-    Api(8, "OffsetCommit", groups.OffsetCommitRequest, groups.OffsetCommitResponse, 2, 7),
-    Api(9, "OffsetFetch", groups.OffsetFetchRequest, groups.OffsetFetchResponse, 1, 5),
+    Api(
+        8,
+        "OffsetCommit",
+        groups.OffsetCommitRequest,
+        groups.OffsetCommitResponse,
+        2,
+        9,
+        flexible_from=8,
+        levels={8: CONSUMER_PROTOCOL},
+    ),
+    Api(
+        9,
+        "OffsetFetch",
+        groups.OffsetFetchRequest,
+        groups.OffsetFetchResponse,
+        1,
+        9,
+        flexible_from=6,
+        levels={6: KAFKA_TRANSACTIONS, 8: CONSUMER_PROTOCOL},
+    ),
     Api(10, "FindCoordinator", groups.FindCoordinatorRequest, groups.FindCoordinatorResponse, 0, 2),
     Api(11, "JoinGroup", groups.JoinGroupRequest, groups.JoinGroupResponse, 0, 5),
     Api(12, "Heartbeat", groups.HeartbeatRequest, groups.HeartbeatResponse, 0, 3),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from typing import Any
 
 from msgspec import Struct
 
@@ -10,6 +11,8 @@ from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, Api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
 from woodpecker.kafka.wire.tables import Malformed, Part, encode, reader, writer
+from woodpecker.kafka.wire.varints import NO_TAGS, skip_tags
+from woodpecker.streaming.core.features import LEVEL
 
 SIZE = struct.Struct(">i")
 _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client id
@@ -52,15 +55,19 @@ def read_request(data: memoryview) -> Request:
     if api is None or not api.first <= version <= api.last:
         name = f"request {key}" if api is None else api.name
         raise UnknownVersion(f"{name} version {version} of client {client!r} was not offered")
-    body = reader(api.request, version)(data, at)
+    is_flexible = version >= api.flexible_from
+    if is_flexible:
+        at, _ = skip_tags(data, at)
+    body = reader(api.request, version, is_flexible=is_flexible)(data, at)
     return Request(api=api, version=version, correlation=correlation, client=client, body=body)
 
 
 def write_response(request: Request, body: object) -> list[Part]:
     """Encode the frame of a response as a list of parts."""
     version = max(request.version, 0)
-    parts: list[Part] = [b""]
-    writer(request.api.response, version)(parts, body)
+    is_flexible = version >= request.api.flexible_from
+    parts: list[Part] = [b"", NO_TAGS] if is_flexible else [b""]
+    writer(request.api.response, version, is_flexible=is_flexible)(parts, body)
     size = 4 + sum(map(len, parts))
     parts[0] = _CORRELATION.pack(size, request.correlation)
     return parts
@@ -69,20 +76,35 @@ def write_response(request: Request, body: object) -> list[Part]:
 def write_request(key: int, version: int, correlation: int, client: str, body: object) -> bytes:
     """Encode the frame of a request, as a client sends it."""
     name = client.encode()
-    parts = encode(body, version)
+    is_flexible = key in APIS and version >= APIS[key].flexible_from
+    parts = encode(body, version, is_flexible=is_flexible)
     head = _HEAD.pack(key, version, correlation, len(name)) + name
+    if is_flexible:
+        head += NO_TAGS
     return b"".join((SIZE.pack(len(head) + sum(map(len, parts))), head, *parts))
 
 
-def versions_offered(request: Request) -> ApiVersionsResponse:
-    """Build the ApiVersions response. An unknown version is answered in version 0 (KIP-511)."""
+def read_response(api: Api, version: int, data: memoryview) -> Any:  # noqa: ANN401  any message
+    """Parse the frame of a response without its length prefix. Raises: Malformed."""
+    at, is_flexible = SIZE.size, version >= api.flexible_from  # after the correlation id
+    if is_flexible:
+        at, _ = skip_tags(data, at)
+    return reader(api.response, version, is_flexible=is_flexible)(data, at)
+
+
+def versions_offered(request: Request, level: int = LEVEL) -> ApiVersionsResponse:
+    """Build the ApiVersions response for a store at this feature level.
+
+    An unknown version is answered in version 0 (KIP-511).
+    """
     ranges = [
         ApiRange(
             api_key=api.key,
             min_version=api.first if api.offered is None else api.offered,
-            max_version=api.last,
+            max_version=api.last_at(level),
         )
         for api in APIS.values()
+        if api.last_at(level) >= api.first
     ]
     unknown = request.version < 0
     return ApiVersionsResponse(

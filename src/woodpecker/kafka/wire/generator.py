@@ -6,7 +6,7 @@ made only from the declarations in this package, and never from anything that a 
 
 ``_read_length`` and ``_write_length`` are the only places that know how a length is encoded, and
 the two ``_message`` methods are the only ones that know where a message ends. The flexible versions
-differ in just these two respects.
+differ in just these two respects: lengths are varints, and every message ends with tagged fields.
 """
 
 from __future__ import annotations
@@ -19,17 +19,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from woodpecker.kafka.wire.encoded import Encoded, Rows
+from woodpecker.kafka.wire.varints import (
+    ELEMENTS_MAX,
+    NO_TAGS,
+    Malformed,
+    read_varint,
+    skip_tags,
+    varint,
+)
 
-ELEMENTS_MAX = 500_000  # in all arrays of a frame together
-
-
-class Malformed(Exception):
-    """Reports that bytes cannot be parsed as the expected message."""
+TEXT_MAX_BYTES = 0x7FFF  # as in Kafka, so that every text fits into the older versions too
 
 
 @dataclass(frozen=True, slots=True)
 class Number:
-    """A value of fixed size. ``code`` is its format character in ``struct``."""
+    """A value of fixed size. ``code`` is its format in ``struct``."""
 
     code: str
 
@@ -61,6 +65,7 @@ class Message:
 
     cls: type
     fields: dict[str, Layout]
+    is_nullable: bool = False
 
 
 Layout = Number | Sized | Array | Message
@@ -119,8 +124,9 @@ class _Source:
 class _Reader:
     """Generates ``read(data, at)``, which returns the message that begins at ``data[at]``."""
 
-    def __init__(self, message: Message) -> None:
+    def __init__(self, message: Message, *, is_flexible: bool) -> None:
         self.source = source = _Source("data, at")
+        self._is_flexible = is_flexible
         # These numbers come next on the wire and are not unpacked yet, by the names that they get.
         self._pending: dict[str, str] = {}
         source.add("end, elements = len(data), 0")
@@ -128,7 +134,7 @@ class _Reader:
             value = self._message(message)
             self._unpack()
             source.add(f"return {value}")
-        with source.block("except StructError:"):
+        with source.block("except (StructError, IndexError):"):
             source.add("raise Malformed(f'a message of {end} bytes lacks a field') from None")
         with source.block("except UnicodeDecodeError as error:"):
             source.add("raise Malformed('a text that is not UTF-8') from error")
@@ -136,7 +142,7 @@ class _Reader:
     def _value(self, layout: Layout, hint: str) -> str:
         """Add the lines that read a value. Return its expression, valid after ``_unpack``."""
         if isinstance(layout, Message):
-            return self._message(layout)
+            return self._nullable(layout, hint) if layout.is_nullable else self._message(layout)
         name = self.source.variable(hint)
         if isinstance(layout, Number):
             self._pending[name] = layout.code
@@ -155,12 +161,40 @@ class _Reader:
 
     def _message(self, message: Message) -> str:
         values = [f"{name}={self._value(one, name)}" for name, one in message.fields.items()]
+        if self._is_flexible:
+            self._unpack()
+            skip = self.source.constant("skip_tags", skip_tags)
+            self.source.add(
+                f"at, elements = {skip}(data, at, elements) if data[at] else (at + 1, elements)"
+            )
         return f"{self.source.constant(message.cls.__name__, message.cls)}({', '.join(values)})"
 
-    def _read_length(self, layout: Sized | Array) -> str:
-        size = self.source.variable("size")
-        self._pending[size] = _length_code(layout)
+    def _nullable(self, message: Message, hint: str) -> str:
+        """Read a message that follows one byte, which is negative if the message is absent."""
+        name, marker = self.source.variable(hint), self.source.variable("marker")
+        self._pending[marker] = "b"
         self._unpack()
+        self.source.add(f"{name} = None")
+        with self.source.block(f"if {marker} >= 0:"):
+            value = self._message(message)
+            self._unpack()
+            self.source.add(f"{name} = {value}")
+        return name
+
+    def _read_length(self, layout: Sized | Array) -> str:
+        """Return the variable that holds the length, which is -1 for None."""
+        source, size = self.source, self.source.variable("size")
+        if not self._is_flexible:
+            self._pending[size] = _length_code(layout)
+            self._unpack()
+            return size
+        self._unpack()
+        read = source.constant("read_varint", read_varint)
+        source.add(f"{size}, at = (data[at], at + 1) if data[at] < 128 else {read}(data, at)")
+        source.add(f"{size} -= 1")
+        if _length_code(layout) == "h":
+            with source.block(f"if {size} > {TEXT_MAX_BYTES}:"):
+                source.add(f"raise Malformed(f'a text of {{{size}}} bytes')")
         return size
 
     def _unpack(self) -> None:
@@ -183,7 +217,7 @@ class _Reader:
         source.add(f"elements += {size}")
         with source.block(f"if elements > {ELEMENTS_MAX}:"):
             source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
-        if layout.stays_encoded and _row_bytes(layout.element):
+        if layout.stays_encoded and not self._is_flexible and _row_bytes(layout.element):
             self._rows(layout.element, name, size)
             return
         source.add(f"{name} = []")
@@ -195,7 +229,8 @@ class _Reader:
     def _rows(self, element: Layout, name: str, size: str) -> None:
         assert isinstance(element, Message)
         source, row_bytes, title = self.source, _row_bytes(element), element.cls.__name__
-        read = _Reader(element).source.compiled(f"read {title} of {row_bytes} bytes")
+        row_reader = _Reader(element, is_flexible=False)
+        read = row_reader.source.compiled(f"read {title} of {row_bytes} bytes")
         source.add(f"begin, at = at, at + {size} * {row_bytes}")
         with source.block("if at > end:"):
             source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
@@ -206,8 +241,9 @@ class _Reader:
 class _Writer:
     """Generates ``write(out, value)``, which appends the parts of a message to the list ``out``."""
 
-    def __init__(self, message: Message) -> None:
+    def __init__(self, message: Message, *, is_flexible: bool) -> None:
         self.source = _Source("out, value")
+        self._is_flexible = is_flexible
         # These numbers come next on the wire and are not packed yet, as (expression, code).
         self._pending: list[tuple[str, str]] = []
         self.source.add("add = out.append")
@@ -217,6 +253,12 @@ class _Writer:
     def _value(self, layout: Layout, value: str) -> None:
         if isinstance(layout, Number):
             self._pending.append((value, layout.code))
+        elif isinstance(layout, Message) and layout.is_nullable:
+            self._pending.append((f"-1 if {value} is None else 1", "b"))
+            self._pack()
+            with self.source.block(f"if {value} is not None:"):
+                self._message(layout, value)
+                self._pack()
         elif isinstance(layout, Message):
             self._message(layout, value)
         else:
@@ -225,6 +267,9 @@ class _Writer:
     def _message(self, message: Message, value: str) -> None:
         for name, layout in message.fields.items():
             self._value(layout, f"{value}.{name}")
+        if self._is_flexible:
+            self._pack()
+            self.source.add(f"add({NO_TAGS!r})")
 
     def _sized(self, layout: Sized | Array, value: str) -> None:
         source, name = self.source, self.source.variable("content")
@@ -249,8 +294,12 @@ class _Writer:
                 self._pack()
 
     def _write_length(self, layout: Sized | Array, size: str) -> None:
-        self._pending.append((size, _length_code(layout)))
-        self._pack()
+        if self._is_flexible:
+            self._pack()
+            self.source.add(f"add({self.source.constant('varint', varint)}(1 + ({size})))")
+        else:
+            self._pending.append((size, _length_code(layout)))
+            self._pack()
 
     def _pack(self) -> None:
         if self._pending:
@@ -260,11 +309,13 @@ class _Writer:
             self._pending = []
 
 
-def generate_reader(message: Message, version: int) -> Any:  # noqa: ANN401  see ``tables.reader``
+def generate_reader(message: Message, version: int, *, is_flexible: bool) -> Any:  # noqa: ANN401  see ``tables.reader``
     """Return the function that reads this message."""
-    return _Reader(message).source.compiled(f"read {message.cls.__name__} v{version}")
+    source = _Reader(message, is_flexible=is_flexible).source
+    return source.compiled(f"read {message.cls.__name__} v{version}")
 
 
-def generate_writer(message: Message, version: int) -> Any:  # noqa: ANN401  see ``tables.writer``
+def generate_writer(message: Message, version: int, *, is_flexible: bool) -> Any:  # noqa: ANN401  see ``tables.writer``
     """Return the function that writes this message."""
-    return _Writer(message).source.compiled(f"write {message.cls.__name__} v{version}")
+    source = _Writer(message, is_flexible=is_flexible).source
+    return source.compiled(f"write {message.cls.__name__} v{version}")

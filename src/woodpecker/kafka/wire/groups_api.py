@@ -181,9 +181,19 @@ class OffsetFetchTopic:
 
 
 @message
-class OffsetFetchRequest:
+class OffsetFetchGroup:
     group_id: Text
+    member_id: Text | None = since(9, default=None)
+    member_epoch: Int32 = since(9, default=-1)
     topics: Sequence[OffsetFetchTopic] | None = None
+
+
+@message
+class OffsetFetchRequest:
+    group_id: Text = since(0, default="", until=7)
+    topics: Sequence[OffsetFetchTopic] | None = since(0, default=None, until=7)
+    groups: Sequence[OffsetFetchGroup] = since(8, default=())
+    require_stable: Bool = since(7, default=False)
 
 
 @message
@@ -202,10 +212,18 @@ class FetchedOffsets:
 
 
 @message
+class FetchedGroup:
+    group_id: Text
+    topics: Sequence[FetchedOffsets]
+    error_code: Int16 = 0
+
+
+@message
 class OffsetFetchResponse:
     throttle_time_ms: Int32 = since(3, default=0)
-    topics: Sequence[FetchedOffsets]
-    error_code: Int16 = since(2, default=0)
+    topics: Sequence[FetchedOffsets] = since(0, default=(), until=7)
+    error_code: Int16 = since(2, default=0, until=7)
+    groups: Sequence[FetchedGroup] = since(8, default=())
 
 
 @message

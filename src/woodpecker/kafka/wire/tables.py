@@ -2,8 +2,8 @@
 
 A message is a class whose fields are in wire order, and ``since`` says which versions have a field.
 ``reader`` and ``writer`` return the functions for one version of a message, which ``generator.py``
-generates when they are first needed. Only non-flexible versions are supported: numbers are
-big-endian, and strings and arrays follow their length.
+generates when they are first needed. Numbers are big-endian, and strings and arrays follow their
+length. ``apis.py`` says which versions are flexible; their tagged fields are skipped.
 
 Input from clients is not trusted. A length beyond the frame, or more elements than a frame may
 have, raises ``Malformed`` before any memory is allocated for it.
@@ -27,7 +27,7 @@ from woodpecker.kafka.wire.generator import (
     generate_reader,
     generate_writer,
 )
-from woodpecker.kafka.wire.generator import Malformed as Malformed  # noqa: PLC0414  offered here
+from woodpecker.kafka.wire.varints import Malformed as Malformed  # noqa: PLC0414  offered here
 
 T = TypeVar("T")
 
@@ -36,14 +36,16 @@ Int16 = Annotated[int, Number("h")]
 Int32 = Annotated[int, Number("i")]
 Int64 = Annotated[int, Number("q")]
 Bool = Annotated[bool, Number("?")]
+Uuid = Annotated[bytes, Number("16s")]
 Text = Annotated[str, Sized("text")]
 Blob = Annotated[bytes, Sized("blob")]
 
 Parts = Annotated[Sequence[Part], Sized("parts")]  # bytes that are not joined before they are sent
+NO_UUID = bytes(16)
 STAYS_ENCODED = "stays encoded"  # marks an array: see ``Array.stays_encoded``
 
-_readers: dict[tuple[type, int], Callable[[memoryview, int], Any]] = {}
-_writers: dict[tuple[type, int], Callable[[list[Part], Any], None]] = {}
+_readers: dict[tuple[type, int, bool], Callable[[memoryview, int], Any]] = {}
+_writers: dict[tuple[type, int, bool], Callable[[list[Part], Any], None]] = {}
 
 
 @dataclass_transform(kw_only_default=True)
@@ -59,34 +61,40 @@ def since(first: int, default: object = MISSING, *, until: int = 99) -> Any:  # 
     return field(default=default, metadata={"versions": (first, until)})
 
 
-def reader(cls: type[T], version: int) -> Callable[[memoryview, int], T]:
+def reader(
+    cls: type[T], version: int, *, is_flexible: bool = False
+) -> Callable[[memoryview, int], T]:
     """Return the decoder for one version of a message.
 
     It takes the data and the position at which the message begins, and raises Malformed.
     """
-    known = _readers.get((cls, version))
+    known = _readers.get((cls, version, is_flexible))
     if known is None:
-        known = _readers[cls, version] = generate_reader(layout_of(cls, version), version)
+        known = generate_reader(layout_of(cls, version), version, is_flexible=is_flexible)
+        _readers[cls, version, is_flexible] = known
     return known
 
 
-def decode(cls: type[T], version: int, data: memoryview) -> T:
+def decode(cls: type[T], version: int, data: memoryview, *, is_flexible: bool = False) -> T:
     """Decode a message and ignore trailing bytes, as Kafka does. Raises: Malformed."""
-    return reader(cls, version)(data, 0)
+    return reader(cls, version, is_flexible=is_flexible)(data, 0)
 
 
-def writer(cls: type[T], version: int) -> Callable[[list[Part], T], None]:
+def writer(
+    cls: type[T], version: int, *, is_flexible: bool = False
+) -> Callable[[list[Part], T], None]:
     """Return the encoder for one version of a message. It appends to a list of parts."""
-    known = _writers.get((cls, version))
+    known = _writers.get((cls, version, is_flexible))
     if known is None:
-        known = _writers[cls, version] = generate_writer(layout_of(cls, version), version)
+        known = generate_writer(layout_of(cls, version), version, is_flexible=is_flexible)
+        _writers[cls, version, is_flexible] = known
     return known
 
 
-def encode(value: object, version: int) -> list[Part]:
+def encode(value: object, version: int, *, is_flexible: bool = False) -> list[Part]:
     """Encode a message as a list of parts."""
     out: list[Part] = []
-    writer(type(value), version)(out, value)
+    writer(type(value), version, is_flexible=is_flexible)(out, value)
     return out
 
 
@@ -106,7 +114,7 @@ def _layout(hint: Any, version: int) -> Layout:  # noqa: ANN401  any type annota
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (Union, types.UnionType):
         inner = _layout(next(one for one in arguments if one is not type(None)), version)
-        assert isinstance(inner, Sized | Array), f"{hint} has no encoding for None"
+        assert not isinstance(inner, Number), f"{hint} has no encoding for None"
         return replace(inner, is_nullable=True)
     if origin is Annotated and arguments[1] == STAYS_ENCODED:
         return Array(_layout(typing.get_args(arguments[0])[0], version), stays_encoded=True)

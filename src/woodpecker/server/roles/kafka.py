@@ -26,6 +26,7 @@ from woodpecker.rpc.tls import lasting_context, server_context
 from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.process import Process, is_on
 from woodpecker.server.roles.kafka_brokers import BrokerList
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
@@ -147,6 +148,8 @@ class KafkaRole:
         coordinator = Coordinator(runtime, groups)
         coordinator.start()
         parts.push_async_callback(coordinator.close)
+        level = KnownLevel(records, runtime)
+        await process.patiently(level.load)
         await server.serve(
             RequestContext(
                 session=Session(listener="", host=""),
@@ -159,11 +162,16 @@ class KafkaRole:
                 authorizer=member.authorizer,
                 quotas=member.node.quotas,
                 auto_create=settings.auto_create,
+                feature_level=level.get,
             )
         )
+        self._log_start(is_open=member.authorizer.is_open)
+
+    def _log_start(self, *, is_open: bool) -> None:
+        settings = self.settings
         _log.info("Kafka's clients are served at %s", self.address)
         others_ask = settings.access.tls_ca is not None and settings.access.asks_certificates
-        if others_ask and not settings.asks_certificates and member.authorizer.is_open:
+        if others_ask and not settings.asks_certificates and is_open:
             _log.warning(NO_CERTIFICATES, self.address)
 
     def _may_serve(self) -> bool:

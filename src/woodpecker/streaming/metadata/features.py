@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES, NODES
-from woodpecker.streaming.core.features import LEVEL, first_level, too_old
+from woodpecker.streaming.core.features import FIRST, LEVEL, first_level, too_old
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
+
+RELOAD_MS = 1000.0
+RELOAD_TIMEOUT_S = 1.0
 
 
 async def find_level(records: StreamRecords) -> int:
@@ -20,6 +28,32 @@ async def find_level(records: StreamRecords) -> int:
         return wanted.level  # as the version that made it left it: without a record
     stored = await records.change(FEATURES, lambda found: found or wanted, seen=seen)
     return stored.record.level
+
+
+class KnownLevel:
+    """Caches the store's feature level, and notices when it is raised. Call ``load`` first."""
+
+    def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
+        self._records = records
+        self._runtime = runtime
+        self._level = FIRST
+        self._reload_ms = 0.0
+        self._reloading = asyncio.Lock()
+
+    async def load(self) -> None:
+        """Read the level from the store. Raises: WoodpeckerError."""
+        self._level = max(self._level, await find_level(self._records))
+
+    async def get(self) -> int:
+        """Return the level as of a second ago, or the last known one if the store is slow or down."""
+        if self._level < LEVEL:
+            async with self._reloading:
+                if self._runtime.monotonic_ms() >= self._reload_ms:
+                    with suppress(WoodpeckerError, TimeoutError):
+                        async with asyncio.timeout(RELOAD_TIMEOUT_S):
+                            await self.load()
+                    self._reload_ms = self._runtime.monotonic_ms() + RELOAD_MS
+        return self._level
 
 
 async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:

@@ -7,15 +7,16 @@ from woodpecker.kafka.wire.generator import Array, Message, Number, Sized
 
 def example(layout, rng, *, nulls=0.0):
     """Return a value. Where None is allowed, ``nulls`` is its probability."""
-    if isinstance(layout, Sized | Array) and layout.is_nullable and rng.random() < nulls:
+    if not isinstance(layout, Number) and layout.is_nullable and rng.random() < nulls:
         return None
     match layout:
         case Number("?"):
             return rng.random() < 0.5
         case Sized("text"):
-            return rng.choice(["", "orders", "Größe"])
-        case Sized("blob"):
-            return rng.randbytes(rng.randrange(9))
+            # The length of the last one takes two bytes as a varint.
+            return rng.choices(["", "orders", "Größe", "x" * 127], [9, 9, 9, 1])[0]
+        case Sized("blob") | Number("16s"):
+            return rng.randbytes(16 if isinstance(layout, Number) else rng.randrange(9))
         case Sized("parts"):
             return [rng.randbytes(rng.randrange(9)) for _ in range(3)]
         case Array(element):

@@ -6,6 +6,7 @@ import datetime as dt
 import importlib
 import io
 import random
+import uuid
 from dataclasses import fields, is_dataclass
 
 import pytest
@@ -18,6 +19,13 @@ from tests.unit.kafka.wire.examples import example
 
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.encoded import Rows
+from woodpecker.kafka.wire.frames import (
+    Request,
+    read_request,
+    read_response,
+    write_request,
+    write_response,
+)
 from woodpecker.kafka.wire.tables import decode, encode, layout_of, members
 
 CASES = [
@@ -42,6 +50,8 @@ def _plain(value):
     """A value of kio's as plain ones, members by name."""
     if is_dataclass(value):
         return {f.name.removesuffix("_ms"): _plain(getattr(value, f.name)) for f in fields(value)}
+    if isinstance(value, uuid.UUID):
+        return value.bytes
     if isinstance(value, dt.timedelta):
         return round(value.total_seconds() * 1000)
     if isinstance(value, dt.datetime):
@@ -73,12 +83,30 @@ def test_bytes_and_names_are_kafkas(api, version, kind):
     cls = api.request if kind == "request" else api.response
     theirs = _theirs(api, version, kind)
     rng = random.Random(f"{api.name}{version}{kind}")
+    form = {"is_flexible": version >= api.flexible_from}
+    assert theirs.__flexible__ == form["is_flexible"]
     for _ in range(3):
         value = example(layout_of(cls, version), rng)
-        data = b"".join(encode(value, version))
+        data = b"".join(encode(value, version, **form))
         read, size = entity_reader(theirs)(data, 0)
         assert size == len(data)
         assert _plain(read) == _ours(value, version)
         again = io.BytesIO()
         entity_writer(theirs)(again, read)
-        assert _ours(decode(cls, version, again.getbuffer()), version) == _ours(value, version)
+        decoded = decode(cls, version, again.getbuffer(), **form)
+        assert _ours(decoded, version) == _ours(value, version)
+    _check_header(api, version, kind, value)
+
+
+def _check_header(api, version, kind, value):
+    if kind == "request":
+        frame = write_request(api.key, version, 7, "me", value)[4:]
+        ours = read_request(memoryview(frame)).body
+    else:
+        request = Request(api=api, version=version, correlation=7, client="me", body=None)
+        frame = b"".join(write_response(request, value))[4:]
+        ours = read_response(api, version, memoryview(frame))
+    theirs = _theirs(api, version, kind)
+    header, size = entity_reader(theirs.__header_schema__)(frame, 0)
+    assert header.correlation_id == 7
+    assert _plain(entity_reader(theirs)(frame, size)[0]) == _ours(ours, version)

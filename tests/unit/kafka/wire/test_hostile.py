@@ -22,12 +22,13 @@ from woodpecker.kafka.wire.frames import (
 )
 from woodpecker.kafka.wire.tables import Malformed, decode, encode, layout_of
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
+from woodpecker.kafka.wire.varints import varint
 
 HEAD = struct.Struct(">hhih")
 
 
 @settings(max_examples=500, deadline=None)
-@given(st.sampled_from(sorted(APIS)), st.integers(0, 3), st.binary(max_size=80))
+@given(st.sampled_from(sorted(APIS)), st.integers(0, 12), st.binary(max_size=80))
 def test_any_bytes_are_a_request_or_malformed(key, step, body):
     api = APIS[key]
     version = min(api.first + step, api.last)
@@ -39,15 +40,18 @@ def test_any_bytes_are_a_request_or_malformed(key, step, body):
 def test_each_generated_reader_notices_a_cut_and_survives_any_damaged_byte(api):
     rng = random.Random(api.name)
     for version in range(api.first, api.last + 1):
+        form = {"is_flexible": version >= api.flexible_from}
         for cls in api.request, api.response:
-            data = b"".join(encode(example(layout_of(cls, version), rng, nulls=0.3), version))
-            assert b"".join(encode(decode(cls, version, memoryview(data)), version)) == data
+            value = example(layout_of(cls, version), rng, nulls=0.3)
+            data = b"".join(encode(value, version, **form))
+            decoded = decode(cls, version, memoryview(data), **form)
+            assert b"".join(encode(decoded, version, **form)) == data
             for at in range(len(data)):
                 with pytest.raises(Malformed):
-                    decode(cls, version, memoryview(data[:at]))
+                    decode(cls, version, memoryview(data[:at]), **form)
                 damaged = data[:at] + rng.choice([b"\xff", b"\x7f", b"\x80"]) + data[at + 1 :]
                 with contextlib.suppress(Malformed):
-                    decode(cls, version, memoryview(damaged))
+                    decode(cls, version, memoryview(damaged), **form)
 
 
 @pytest.mark.parametrize("size", [-2, 1])
@@ -73,6 +77,36 @@ def test_an_array_that_cannot_be_there_takes_no_memory(count):
         read_request(memoryview(data))
     assert tracemalloc.get_traced_memory()[1] < 1_000_000
     tracemalloc.stop()
+
+
+def offset_fetch(header_tags=b"\0", group=b"\2g", tags=b"\0"):
+    """A flexible request, version 7, for all topics and with ``require_stable``."""
+    return memoryview(HEAD.pack(9, 7, 1, -1) + header_tags + group + b"\0\1" + tags)
+
+
+def test_unknown_tagged_fields_are_skipped():
+    two = b"\2" + b"\5\3abc" + varint(70_000) + varint(200) + bytes(200)
+    body = read_request(offset_fetch(header_tags=two, tags=two)).body
+    assert (body.group_id, body.topics, body.require_stable) == ("g", None, True)
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        {"group": b"\xff" * 5 + b"\1"},
+        {"group": b"\x82\x80\x80\x80\x10g"},
+        {"group": b"\0"},
+        {"group": varint(40_001) + b"g" * 40_000},
+        {"tags": b"\1\5\4abc"},
+        {"tags": b"\xff" * 9},
+        {"tags": varint(600_000) + bytes(1_200_000)},
+        {"header_tags": b"\1\5" + varint(2**31)},
+    ],
+    ids=range(8),
+)
+def test_impossible_varints_and_tags_are_malformed(parts):
+    with pytest.raises(Malformed):
+        read_request(offset_fetch(**parts))
 
 
 def test_what_was_not_offered_is_named():

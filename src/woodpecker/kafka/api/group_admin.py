@@ -1,0 +1,178 @@
+"""Handles the requests that list, describe and delete groups and their offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from woodpecker.kafka.api.commits import all_vcids, topic_errors
+from woodpecker.kafka.api.group_access import GroupAccess, topic_error
+from woodpecker.kafka.api.login import check_group, note
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.coordinator import RunningGroup
+from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
+from woodpecker.kafka.groups.values import Group, Member
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import (
+    DeletedGroup,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    DescribedGroup,
+    DescribedMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    ListedGroup,
+    ListGroupsRequest,
+    ListGroupsResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+)
+from woodpecker.streaming.auth.authorizer import Principal
+
+
+async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
+    """List the groups that this broker coordinates. Clients ask every broker."""
+    groups, principal = [], context.session.principal or Principal()
+    access = GroupAccess(context)
+    try:
+        await access.load()
+    except Refused as refused:
+        return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
+    for name, running, home in context.coordinator.all():
+        known = home.groups.get(name)
+        kind = "" if running is None else running.group.protocol_type
+        if not kind and known is not None and known.generation is not None:
+            kind = known.generation.protocol_type
+        is_there = known is not None or (running is not None and running.group.members)
+        members = Group() if running is None else running.group
+        is_shown = is_there and not access.is_hidden(members, known)
+        if is_shown and context.authorizer.group_refusal(name, principal) is None:
+            groups.append(ListedGroup(group_id=name, protocol_type=kind))
+    return ListGroupsResponse(groups=groups)
+
+
+async def describe_groups(
+    context: RequestContext, request: DescribeGroupsRequest
+) -> DescribeGroupsResponse:
+    """Describe groups. A missing group is Dead, as in Kafka, and so is a hidden one."""
+    groups, access = [], GroupAccess(context)
+    for name in request.groups:
+        try:
+            check_group(context, name)
+            await access.load()
+            running = context.coordinator.find(name)
+            await running.log.prove()
+            groups.append(_described(name, running, access))
+        except Refused as refused:
+            groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
+    return DescribeGroupsResponse(groups=groups)
+
+
+def _described(name: str, running: RunningGroup, access: GroupAccess) -> DescribedGroup:
+    group, stored = running.group, running.log.groups.get(name)
+    if (not group.members and stored is None) or access.is_hidden(group, stored):
+        return DescribedGroup(group_id=name, group_state="Dead")
+    return DescribedGroup(
+        group_id=name,
+        group_state=group.phase,
+        protocol_type=group.protocol_type,
+        protocol_data=group.protocol,
+        members=_members(group, access.shown_members(group, stored)),
+    )
+
+
+def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
+    return [
+        DescribedMember(
+            member_id=one.id,
+            group_instance_id=one.instance or None,
+            client_id=one.client,
+            client_host=f"/{one.host}",
+            member_metadata=dict(one.protocols).get(group.protocol, b""),
+            member_assignment=one.assignment or b"",
+        )
+        for one in members
+    ]
+
+
+async def delete_groups(
+    context: RequestContext, request: DeleteGroupsRequest
+) -> DeleteGroupsResponse:
+    """Delete the named groups, except those that have members."""
+    results, access = [], GroupAccess(context)
+    for name in request.groups_names:
+        try:
+            error = await _delete(context, name, access)
+        except Refused as refused:
+            error = group_error_of(refused)
+        results.append(DeletedGroup(group_id=name, error_code=error))
+    return DeleteGroupsResponse(results=results)
+
+
+async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:
+    running = await _proven(context, name, access)
+    stored = running.log.groups.get(name)
+    if not access.reads_all(running.group, stored):
+        note(context, "delete group", name, refused="it reads topics that this user may not read")
+        is_hidden = access.is_hidden(running.group, stored)
+        return Error.GROUP_ID_NOT_FOUND if is_hidden else Error.GROUP_AUTHORIZATION_FAILED
+    if running.group.members:
+        return Error.NON_EMPTY_GROUP
+    if stored is None:
+        return Error.GROUP_ID_NOT_FOUND
+    await running.log.forget(name)
+    context.coordinator.forget(name)
+    note(context, "delete group", name)
+    return Error.NONE
+
+
+async def _proven(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
+    """Return the group after a proof of ownership. Raises: Refused.
+
+    The caller must await nothing between inspecting the group and changing it.
+    """
+    check_group(context, name)
+    await access.load()
+    await context.coordinator.find(name).log.prove()
+    return context.coordinator.find(name)
+
+
+async def delete_offsets(
+    context: RequestContext, request: OffsetDeleteRequest
+) -> OffsetDeleteResponse:
+    """Delete committed offsets, except in topics to which a group member subscribes."""
+    name, access = request.group_id, GroupAccess(context)
+    try:
+        known = all_vcids(await context.topics.find([topic.name for topic in request.topics]))
+        running = await _proven(context, name, access)
+        group, stored = running.group, running.log.groups.get(name)
+        if (stored is None and not group.members) or access.is_hidden(group, stored):
+            return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
+        if group.members and group.protocol_type != CONSUMER:
+            return OffsetDeleteResponse(error_code=Error.NON_EMPTY_GROUP)
+        errors = _deletion_errors(context, request, group, known)
+        allowed = [key for key, error in errors.items() if not error]
+        await running.log.forget(name, [known[key] for key in allowed])
+    except Refused as refused:
+        return OffsetDeleteResponse(error_code=group_error_of(refused))
+    for topic in sorted({topic for topic, _ in allowed}):
+        note(context, f"delete offsets in {topic} of group", name)
+    return OffsetDeleteResponse(topics=topic_errors(request.topics, errors, Error.NONE))
+
+
+def _deletion_errors(
+    context: RequestContext,
+    request: OffsetDeleteRequest,
+    group: Group,
+    known: Mapping[tuple[str, int], int],
+) -> dict[tuple[str, int], Error]:
+    errors = {}
+    for topic in request.topics:
+        error = topic_error(context, topic.name)
+        if not error and is_subscribed(group, topic.name):
+            error = Error.GROUP_SUBSCRIBED_TO_TOPIC
+        for one in topic.partitions:
+            key = topic.name, one.partition_index
+            errors[key] = error if key in known else Error.UNKNOWN_TOPIC_OR_PARTITION
+    return errors

@@ -1,0 +1,122 @@
+"""Handles OffsetFetch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from woodpecker.kafka.api.commits import all_vcids
+from woodpecker.kafka.api.group_access import all_topics, is_readable, topic_error
+from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.connection import Later
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import (
+    FetchedGroup,
+    FetchedOffset,
+    FetchedOffsets,
+    OffsetFetchGroup,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+)
+from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core.groups import Committed
+
+GROUPS_AT_ONCE = 64
+MANY_GROUPS_VERSION = 8
+PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
+PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
+
+
+async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
+    """Handle OffsetFetch. A request without topics gets all offsets of the group.
+
+    A partition without a commit has offset -1 and no error. Any broker responds, and it keeps
+    retrying while the coordinator moves or the store is unreachable. After an error, librdkafka
+    would stay in the group, never ask again and read nothing. The work runs in a task, so
+    heartbeats that follow on the same connection are processed in the meantime.
+    """
+    respond = _fetch_many if context.session.version >= MANY_GROUPS_VERSION else _fetch_one
+    task = context.runtime.spawn(respond(context, request), "kafka committed offsets")
+    return Later(iter([task]), task.result)
+
+
+async def _fetch_one(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
+    group = OffsetFetchGroup(group_id=request.group_id, topics=request.topics)
+    (found,) = (await _fetch_many(context, replace(request, groups=[group]))).groups
+    return OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
+
+
+async def _fetch_many(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
+    until_ms = context.runtime.monotonic_ms() + PATIENCE_MS
+
+    async def fetch_group(group: OffsetFetchGroup) -> FetchedGroup:
+        left_ms = max(until_ms - context.runtime.monotonic_ms(), 1.0)
+        backoff = Backoff(context.runtime, timeout_ms=left_ms)
+        while True:
+            try:
+                return await _look_up(context, group)
+            except Refused as refused:
+                if refused.reason not in PASSING or backoff.is_overdue():
+                    return _unknown(group, group_error_of(refused))
+            await backoff.pause()
+
+    return OffsetFetchResponse(groups=await in_waves(fetch_group, request.groups, GROUPS_AT_ONCE))
+
+
+def _unknown(request: OffsetFetchGroup, error: Error) -> FetchedGroup:
+    failed = {topic.name: dict.fromkeys(topic.partition_indexes) for topic in request.topics or ()}
+    topics = _fetched(failed, dict.fromkeys(failed, error))
+    return FetchedGroup(group_id=request.group_id, topics=topics, error_code=error)
+
+
+async def _look_up(context: RequestContext, request: OffsetFetchGroup) -> FetchedGroup:
+    """Build the response in one attempt. Raises: Refused."""
+    check_group(context, request.group_id)
+    asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
+    offsets = await context.groups.committed(request.group_id)
+    if request.topics is None:
+        topics = await context.topics.find(
+            await context.topic_names.of(offsets, all_topics(context))
+        )
+    else:
+        topics = await context.topics.find(list(asked))
+    vcids = all_vcids([topic for topic in topics if is_readable(context, topic.name)])
+    # A topic that is hidden from the client has no offset, like one that does not exist.
+    errors = {
+        topic.name: topic_error(context, topic.name) for topic in topics if topic.name in asked
+    }
+    if request.topics is None:
+        for (name, index), vcid in vcids.items():
+            if vcid in offsets:
+                asked.setdefault(name, []).append(index)
+    found = {
+        name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
+        for name, indexes in asked.items()
+    }
+    return FetchedGroup(group_id=request.group_id, topics=_fetched(found, errors))
+
+
+def _fetched(
+    found: Mapping[str, Mapping[int, Committed | None]], errors: Mapping[str, Error]
+) -> list[FetchedOffsets]:
+    nothing = Committed(offset=-1)
+    return [
+        FetchedOffsets(
+            name=name,
+            partitions=[
+                FetchedOffset(
+                    partition_index=index,
+                    committed_offset=(one or nothing).offset,
+                    committed_leader_epoch=(one or nothing).leader_epoch,
+                    metadata=(one or nothing).metadata,
+                    error_code=errors.get(name, Error.NONE),
+                )
+                for index, one in offsets.items()
+            ],
+        )
+        for name, offsets in found.items()
+    ]
