@@ -24,6 +24,7 @@ from woodpecker.kafka.groups.values import (
     Sync,
     Synced,
     Tick,
+    may_commit,
     next_ms,
     restored,
 )
@@ -85,6 +86,14 @@ class RunningGroup:
             return await future
         finally:
             self._calls.pop(call, None)
+
+    def may_commit(
+        self, member: str, instance: str, generation: int, *, is_transactional: bool = False
+    ) -> Error:
+        """Return why a commit is refused, or NONE. Await nothing between this and the write."""
+        return may_commit(
+            self.group, member, instance, generation, is_transactional=is_transactional
+        )
 
     @property
     def is_idle(self) -> bool:

@@ -8,7 +8,7 @@ from woodpecker.kafka.api.group_access import topic_error
 from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.values import Beat, may_commit
+from woodpecker.kafka.groups.values import Beat
 from woodpecker.kafka.ports import Refused, Topic
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
@@ -101,7 +101,7 @@ async def _write(
             lambda call: Beat(call=call, member=member, instance=instance, generation=generation)
         )
     # Await nothing between this check and the write, or a new generation could begin in between.
-    error = may_commit(running.group, member, instance, generation)
+    error = running.may_commit(member, instance, generation)
     if error:
         await running.log.prove()
     elif offsets:

@@ -229,16 +229,24 @@ def to_record(group: Group) -> durable.Generation:
     )
 
 
-def may_commit(group: Group, member: str, instance: str, generation: int) -> Error:
-    """Whether offsets may be committed so. Without a member only while the group is empty."""
-    if generation < 0 and group.phase is Phase.EMPTY:
+def may_commit(
+    group: Group, member: str, instance: str, generation: int, *, is_transactional: bool = False
+) -> Error:
+    """Return why offsets may not be committed, or NONE.
+
+    A commit without a member needs an empty group, unless it is transactional: older producers
+    cannot name a member. They also treat REBALANCE_IN_PROGRESS as fatal.
+    """
+    is_anonymous = is_transactional and not member and not instance
+    if generation < 0 and (group.phase is Phase.EMPTY or is_anonymous):
         return Error.NONE
     error = member_error(group, member, instance)
     if error:
         return error
     if generation != group.generation:
         return Error.ILLEGAL_GENERATION
-    return Error.REBALANCE_IN_PROGRESS if group.phase is Phase.SYNCING else Error.NONE
+    is_refused = group.phase is Phase.SYNCING and not is_transactional
+    return Error.REBALANCE_IN_PROGRESS if is_refused else Error.NONE
 
 
 def member_error(group: Group, member: str, instance: str) -> Error:
