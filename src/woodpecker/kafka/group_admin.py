@@ -14,6 +14,7 @@ from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.client import KafkaClient, Login, connect
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_in
+from woodpecker.kafka.ports import READ_COMMITTED
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
@@ -39,6 +40,7 @@ from woodpecker.runtime.runtime import Runtime, SystemRuntime
 
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
+MOST_LOOKS = 8  # fetches that return only markers, before a lag is reported as it stands
 DEAD = "Dead"
 NO_COMMIT = -1
 NO_TOPIC = (
@@ -59,9 +61,9 @@ class Progress:
 
     Attributes:
         offset: The committed offset, or -1 if there is none.
-        messages: The number of messages between the committed offset and the end. Without a
-            commit, it is the number of all messages that the partition keeps.
-        seconds: The age of the first of them, or None if there is none or it cannot be read.
+        messages: The number of offsets from the first unread message to the end. It is 0 if only
+            markers and aborted messages are left. Without a commit, all messages are unread.
+        seconds: The age of that message, or None if there is none or it cannot be read.
     """
 
     topic: str
@@ -292,8 +294,9 @@ class GroupAdmin:
         for place, offset in sorted(committed.items()):
             first = max(begins.get(place, offset), 0)
             end = max(ends.get(place, offset), 0)
-            leader = leaders.get(place) if end > first else None
-            seconds = None if leader is None else await self._age_s(leader, place, first)
+            seconds = None
+            if (leader := leaders.get(place)) is not None:
+                first, seconds = await self._first_unread(leader, place, first, end)
             topic, partition = place
             progress.append(
                 Progress(
@@ -346,28 +349,39 @@ class GroupAdmin:
                     found[topic.name, one.partition_index] = one.offset
         return found
 
-    async def _age_s(self, leader: Address, place: Place, offset: int) -> float | None:
-        """Return the age of the message at ``offset``, or None if it cannot be read."""
+    async def _first_unread(
+        self, leader: Address, place: Place, offset: int, end: int
+    ) -> tuple[int, float | None]:
+        """Pass over gaps from ``offset`` on, and return the offset reached and its message's age."""
+        for _ in range(MOST_LOOKS):
+            if offset >= end or not (data := await self._batch_at(leader, place, offset)):
+                break
+            head = read_head(data)
+            if head.attributes & CONTROL:
+                offset = head.base_offset + 1
+                continue
+            try:
+                records = unpack(data)
+            except Corrupt:
+                break
+            for record in records:
+                if (found := head.base_offset + record.offset_delta) >= offset:
+                    return found, max(self._runtime.now_us() / 1e6 - record.time_ms / 1000, 0.0)
+            break
+        return offset, None
+
+    async def _batch_at(self, leader: Address, place: Place, offset: int) -> bytes:
+        """Return the first committed batch from ``offset`` on, without waiting for one."""
         topic, index = place
         asked = FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=LOOK_BYTES)
         request = FetchRequest(
-            max_wait_ms=1000, min_bytes=1, topics=[FetchTopic(topic=topic, partitions=[asked])]
+            max_wait_ms=1000,
+            min_bytes=0,
+            isolation_level=READ_COMMITTED,
+            topics=[FetchTopic(topic=topic, partitions=[asked])],
         )
         (found,) = (await self._ask(leader, request)).responses[0].partitions
-        data = b"".join(found.records)
-        if not data:
-            return None
-        head = read_head(data)
-        if head.attributes & CONTROL:  # only a gap is left
-            return None
-        base = head.base_offset
-        try:
-            records = unpack(data)
-        except Corrupt:
-            return None
-        times = (one.time_ms for one in records if base + one.offset_delta >= offset)
-        time_ms = next(times, None)
-        return None if time_ms is None else max(self._runtime.now_us() / 1e6 - time_ms / 1000, 0.0)
+        return b"".join(found.records)
 
 
 def _instead_of(offset: int) -> str:

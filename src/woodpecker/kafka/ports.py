@@ -24,6 +24,7 @@ from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 
 __all__ = [
     "NAME_RULE",
+    "READ_COMMITTED",
     "BatchRules",
     "Connection",
     "Fetched",
@@ -43,6 +44,7 @@ __all__ = [
     "is_name",
 ]
 
+READ_COMMITTED = 1  # an isolation level of Fetch and ListOffsets
 NAME_RULE = (
     f"a topic's name has 1 to {MAX_NAME_CHARS} letters, digits, '.', '_' and '-', "
     "and does not begin with '.' or '-'"
@@ -242,13 +244,19 @@ class Fetched(Struct, frozen=True, kw_only=True):
         batches: Whole batches in order. The first one, if any, holds the requested offset or follows
             the gap in which it lies. The last one may be a marker that ends a gap [C56].
         start: The log start offset.
-        end: The offset after the last acknowledged record. It is both the high watermark and the
-            last stable offset.
+        end: The high watermark, which is the offset after the last acknowledged record.
+        first_open: The first retained offset of the oldest open transaction, if there is one.
     """
 
     batches: Sequence[StoredBatch]
     start: int
     end: int
+    first_open: int | None = None
+
+    @property
+    def stable(self) -> int:
+        """The last stable offset [C77]."""
+        return self.end if self.first_open is None else self.first_open
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -332,14 +340,16 @@ class Partition(Protocol):
         """
 
     async def fetch(
-        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None
-    ) -> Fetched:
+        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
+        *, committed: bool = False,
+    ) -> Fetched:  # fmt: skip
         """Return up to ``max_bytes`` of batches, starting with the one that holds ``offset``.
 
         The first batch is returned even if it is larger. At the end of the partition the result is
         empty and comes at once. ``wait_ms`` only limits the search for older data in the log. If it
         runs out, the result is empty and the next fetch resumes the search. The result is also
-        empty if ``pace`` lets the client's other partitions catch up first.
+        empty if ``pace`` lets the client's other partitions catch up first. With ``committed`` it
+        ends at the last stable offset and leaves out aborted batches.
 
         Raises:
             Refused: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
@@ -355,11 +365,16 @@ class Partition(Protocol):
     async def start_offset(self) -> int:
         """Return the log start offset, which is the first offset that is retained."""
 
-    async def end_offset(self) -> int:
-        """Return the high watermark after proving that no newer leader has passed it [C30]."""
+    async def end_offset(self, *, committed: bool = False) -> int:
+        """Return the high watermark after proving that no newer leader has passed it [C30].
 
-    async def find_time(self, time_ms: int) -> TimedOffset | None:
+        With ``committed``, return the last stable offset instead.
+        """
+
+    async def find_time(self, time_ms: int, *, committed: bool = False) -> TimedOffset | None:
         """Return the first retained record whose create time is ``time_ms`` or later.
+
+        With ``committed``, only the records count that a fetch with ``committed`` returns.
 
         Raises:
             Refused: CORRUPT_MESSAGE.

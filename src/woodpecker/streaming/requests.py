@@ -39,11 +39,14 @@ class ReadPoint:
 
     ``read_bytes``: of the log, for consumers of the channel that were behind, since its owner began; ``own_bytes``: of
     these its messages.
+
+    ``stable`` is the position before which consumers pause, if a Kafka transaction is open.
     """
 
     position: Position
     read_bytes: int = 0
     own_bytes: int = 0
+    stable: Position | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

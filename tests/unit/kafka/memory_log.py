@@ -68,7 +68,7 @@ class MemoryPartition:
     def throttle_ms(self):
         return 0
 
-    async def fetch(self, offset, max_bytes, wait_ms, pace=None):
+    async def fetch(self, offset, max_bytes, wait_ms, pace=None, committed=False):
         if not self.start <= offset <= self.end:
             raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")
         found: list[StoredBatch] = []
@@ -89,10 +89,10 @@ class MemoryPartition:
     async def start_offset(self):
         return self.start
 
-    async def end_offset(self):
+    async def end_offset(self, committed=False):
         return self.end
 
-    async def find_time(self, time_ms):
+    async def find_time(self, time_ms, committed=False):
         for batch in self.batches:
             if read_head(batch.data).newest_ms < time_ms:
                 continue

@@ -53,10 +53,11 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
 
 async def _place(part: Channel, to: str) -> Position:
     """Of the first message from there on."""
-    async with part.consume_batches(start_of(to, "to"), end="tail") as batches:
+    end = await part.read_point(stable=True)
+    async with part.consume_batches(start_of(to, "to"), end=end) as batches:
         async for batch in batches:
             return batch[0].position
-    return await part.read_point()
+    return end
 
 
 async def _between(

@@ -72,7 +72,8 @@ async def _forward(
     size_bytes = 0
     start = start_of(asked.start, "from")
     next_place, is_end = asked.start, False
-    consumption = channel.consume(start, end="tail", where=_where(asked), ticks=True)
+    end = await channel.read_point(stable=True)
+    consumption = channel.consume(start, end=end, where=_where(asked), ticks=True)
     async with consumption as items:
         while len(found) < asked.limit and size_bytes < KEPT_BYTES:
             left_ms = until_ms - backend.runtime.monotonic_ms()
@@ -104,7 +105,9 @@ async def _newest(
     backend: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
     """Look back ever further, until there are enough."""
-    end = _position(asked.before) if asked.before else await channel.read_point()
+    end = await channel.read_point(stable=True)
+    if asked.before:
+        end = min(end, _position(asked.before))
     window = FIRST_WINDOW
     while True:
         start = max(0, end.seq - window)

@@ -322,8 +322,10 @@ class Channel:
     def _standing(self) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(self.pchannel), self._info)
 
-    async def read_point(self) -> Position:
+    async def read_point(self, *, stable: bool = False) -> Position:
         """Where one must have read to, to have seen all that was acknowledged before this call.
+
+        With ``stable``, return how far one can read without waiting for an open Kafka transaction.
 
         Raises: Unavailable: no owner could tell in time. NotFound: the channel was deleted.
             InvalidRequest: it has several partitions, each with its own.
@@ -332,7 +334,8 @@ class Channel:
             raise one_partition(self.name, self.partitions, "a read point")
         request = GetReadPoint(pchannel=self.pchannel, vcid=self.vcid)
         what = f"read point of channel {self.name!r}"
-        return (await ask_owner(self._env, self.pchannel, request, what)).position
+        point = await ask_owner(self._env, self.pchannel, request, what)
+        return point.stable if stable and point.stable is not None else point.position
 
     def _all_batches(
         self, start: StartInput, end: StopInput, *, where: Where, credit_bytes: int | None

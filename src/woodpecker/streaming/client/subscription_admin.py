@@ -215,8 +215,10 @@ class SubscriptionAdmin:
         )
 
     async def _end(self) -> Position:
+        """Return how far the channel can be read without waiting for an open Kafka transaction."""
         request = GetReadPoint(pchannel=self._info.pchannel, vcid=self._info.vcid)
-        return (await ask_owner(self._env, self._info.pchannel, request, self._what)).position
+        point = await ask_owner(self._env, self._info.pchannel, request, self._what)
+        return point.stable or point.position
 
     async def first_from(self, start: Start) -> Position:
         """Return the position of the first message from ``start`` on, or else of the end."""

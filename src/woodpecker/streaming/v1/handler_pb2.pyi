@@ -347,14 +347,16 @@ class GetReadPointRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
     OWN_BYTES_FIELD_NUMBER: _ClassVar[int]
+    STABLE_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ...) -> None: ...
+    stable: _values_pb2.Position
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
 
 class DescribeTransactionRequest(_message.Message):
     __slots__ = ("pchannel", "producer", "epoch", "txn_number")

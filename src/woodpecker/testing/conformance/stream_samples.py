@@ -252,7 +252,7 @@ _DONE = requests.Done()
 EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (
         requests.GetReadPoint(pchannel="p0", vcid=5),
-        requests.ReadPoint(position=PLACE, read_bytes=9, own_bytes=3),
+        requests.ReadPoint(position=PLACE, read_bytes=9, own_bytes=3, stable=PLACE),
     ),
     (
         requests.DescribeTransaction(pchannel="p0", producer="b", epoch=1, txn_number=2),
