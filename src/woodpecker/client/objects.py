@@ -1,17 +1,20 @@
 """Objects of a layer above that belong to one log: checkpoints and the like.
 
-They lie under the log's id in its first storage. Sweeps leave them alone, exports take them along, and
+They lie under the log's id in its first storage, or in the one that their writer chose. Sweeps leave them alone, exports take them along, and
 deleting the log deletes them. An object never changes once it is there: a holder that was paused
 cannot overwrite what its successor wrote; who needs a new version takes a new name.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
+from woodpecker.core.manifest import Manifest
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, OutcomeUnknown
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore
@@ -25,6 +28,7 @@ class LogObject:
 
     name: str
     size: int
+    storage: int = 0  # the number of the log's storage in which it lies
 
 
 class LogObjects:
@@ -40,8 +44,13 @@ class LogObjects:
         self._env = env
         self._log = log
         self._log_id = log_id
+        self._storages: tuple[str, ...] = ()  # as last read; a log's storages are only added to
 
-    async def put(self, name: str, data: Buffer) -> None:
+    async def current_storage(self) -> int:
+        """The number of the storage to which the log's new segments go."""
+        return (await self._manifest()).storage
+
+    async def put(self, name: str, data: Buffer, *, storage: int = 0) -> None:
         """Write an object, in one request. Putting the same bytes again succeeds.
 
         Raises: AlreadyExists: other bytes are there. OutcomeUnknown: put it again.
@@ -49,40 +58,62 @@ class LogObjects:
         """
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
-        objects = await self._store()
-        await self._create(objects, key, name, data)
+        stores = await self._stores()
+        if not 0 <= storage < len(stores):
+            raise InvalidRequest(f"log {self._log!r} has no storage number {storage}")
+        await self._create(stores[storage], key, name, data)
         try:
-            await self._store()
+            await self._manifest()
         except NotFound:  # deleted meanwhile: whoever cleaned up may not have seen it
-            await objects.delete([key])
+            await stores[storage].delete([key])
             raise
 
     async def get(self, name: str) -> Buffer:
         """The bytes of an object. Raises: NotFound: no such object."""
         key = keys.caller_object(self._log_id, name)
-        objects = await self._store()
-        try:
-            return (await objects.get(key))[0]
-        except NotFound as error:
-            raise NotFound(f"log {self._log!r} has no object {name!r}") from error
+        return await self._search(await self._stores(), name, key, 0, None)
+
+    async def read(self, name: str, *, start: int, length: int, storage: int = 0) -> Buffer:
+        """Read ``length`` bytes of an object from ``start`` on, or fewer at its end.
+
+        After the first call this takes one request, if the object lies in ``storage``. Otherwise all
+        storages are searched, because a restore moves every object into the first.
+
+        Raises: NotFound: no such object.
+        """
+        key = keys.caller_object(self._log_id, name)
+        if self._storages:
+            url = self._storages[storage if storage < len(self._storages) else 0]
+            with suppress(NotFound):
+                return (await self._env.places.objects(url).get(key, start=start, length=length))[0]
+        return await self._search(await self._stores(), name, key, start, length)
 
     async def list(self, prefix: str = "") -> list[LogObject]:
         """All objects whose names begin with ``prefix``, sorted by name."""
-        objects = await self._store()
         root = keys.objects_prefix(self._log_id)
-        return [
-            LogObject(name=info.key.removeprefix(root), size=info.size)
+        found = [
+            LogObject(name=info.key.removeprefix(root), size=info.size, storage=storage)
+            for storage, objects in enumerate(await self._stores())
             async for page in objects.list(root + prefix)
             for info in page
         ]
+        return sorted(found, key=lambda one: one.name)
 
     async def delete(self, *names: str) -> None:
         """Delete objects; absent ones are no error."""
         self._check_writable()
         doomed = [keys.caller_object(self._log_id, name) for name in names]
-        objects = await self._store()
-        if doomed:
-            await objects.delete(doomed)
+        for objects in await self._stores():
+            if doomed:
+                await objects.delete(doomed)
+
+    async def _search(
+        self, stores: Sequence[ObjectStore], name: str, key: str, start: int, length: int | None
+    ) -> Buffer:
+        for objects in stores:
+            with suppress(NotFound):
+                return (await objects.get(key, start=start, length=length))[0]
+        raise NotFound(f"log {self._log!r} has no object {name!r}")
 
     async def _create(self, objects: ObjectStore, key: str, name: str, data: Buffer) -> None:
         create = partial(objects.create, key, data)
@@ -96,9 +127,13 @@ class LogObjects:
                     "change, take another name"
                 ) from None
 
-    async def _store(self) -> ObjectStore:
+    async def _manifest(self) -> Manifest:
         manifest = await self._env.catalog.read(self._log, log_id=self._log_id)
-        return self._env.places.objects(manifest.storages[0])
+        self._storages = manifest.storages
+        return manifest
+
+    async def _stores(self) -> Sequence[ObjectStore]:
+        return [self._env.places.objects(url) for url in (await self._manifest()).storages]
 
     def _check_writable(self) -> None:
         if self._env.read_only:

@@ -65,6 +65,14 @@ class StreamSettings:
     workers: int = 1  # the nodes that start together with this process, including itself
     linger_ms: int = 0  # the time between the partial blocks of a busy log
     max_cost_per_month: int | None = None  # dollars for the requests of all nodes together
+    archive_interval_ms: int = 60_000  # between rounds, and between checks of age and size
+    archive_min_age_ms: int = 60_000  # younger messages are not copied
+    archive_object_bytes: int = 32 * MIB
+    archive_slice_bytes: int = 16 * MIB
+    archive_block_bytes: int = 256 << 10
+    # Channels with the same retention get an object of their own if they have this much.
+    archive_apart_bytes: int = 4 * MIB
+    archive_dead_age_ms: int = 86_400_000  # an object with older dead bytes is rewritten
 
     @property
     def new_pchannels(self) -> int:

@@ -20,9 +20,11 @@ from xxhash import xxh3_128
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.rows import from_wire, to_wire
+from woodpecker.streaming.core.archive_records import ArchiveObject, Policy
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import Marks
+from woodpecker.streaming.core.tables.archive import Archive
 
 MAGIC = b"WPSC"
 FORMAT = 3
@@ -55,6 +57,10 @@ class _Fold(msgspec.Struct, array_like=True):
     kafka_sessions: list[msgspec.Raw] = []
     groups: list[msgspec.Raw] = []
     kept: list[msgspec.Raw] = []
+    policies: list[msgspec.Raw] = []
+    archives: list[msgspec.Raw] = []
+    archive_objects: list[msgspec.Raw] = []
+    uncopied: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -67,6 +73,10 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "kafka_sessions": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.KafkaSession]).decode,
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
+    "policies": msgspec.msgpack.Decoder(tuple[int, Policy]).decode,
+    "archives": msgspec.msgpack.Decoder(tuple[int, Archive]).decode,
+    "archive_objects": msgspec.msgpack.Decoder(tuple[int, ArchiveObject]).decode,
+    "uncopied": msgspec.msgpack.Decoder(tuple[int, int]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 _NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS}  # by format

@@ -17,7 +17,7 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import batch_meta
+from woodpecker.streaming.core import archive_records, batch_meta
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
 from woodpecker.streaming.core.values import Properties
 
@@ -188,6 +188,8 @@ _KINDS = (
     _kind(14 | REQUIRED, batch_meta.Rebalance, _Rebalance),
     _kind(15 | REQUIRED, batch_meta.Forget, _Forget),
     _kind(16 | REQUIRED, batch_meta.Keep, _Keep),
+    _kind(17 | REQUIRED, archive_records.SetPolicy),
+    _kind(18 | REQUIRED, archive_records.ChangeArchives),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
+from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.groups import Committed, Generation
 
 NO_TXN = -1
@@ -189,6 +190,8 @@ Body = (
     | Commit
     | Rebalance
     | Forget
+    | SetPolicy
+    | ChangeArchives
 )  # fmt: skip
 
 

@@ -18,8 +18,16 @@ from typing import Any
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
+from woodpecker.streaming.core.tables.archive import (
+    ArchiveTable,
+    ObjectTable,
+    PolicyTable,
+    UncopiedTable,
+)
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, Place
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
@@ -61,6 +69,10 @@ class Fold:
     kafka_sessions: KafkaProducerTable = field(default_factory=KafkaProducerTable)
     groups: GroupTable = field(default_factory=GroupTable)
     kept: SizeTable = field(default_factory=SizeTable)
+    policies: PolicyTable = field(default_factory=PolicyTable)
+    archives: ArchiveTable = field(default_factory=ArchiveTable)
+    archive_objects: ObjectTable = field(default_factory=ObjectTable)
+    uncopied: UncopiedTable = field(default_factory=UncopiedTable)
 
     @property
     def low(self) -> int:
@@ -83,6 +95,8 @@ class Fold:
         column, body, vcid = meta.column, meta.column.body, meta.column.vcid
         if column.offset >= 0:
             self.offsets.advance(meta)
+            if vcid not in self.uncopied and self.features >= ARCHIVE:
+                self.uncopied[vcid] = column.low
         # Messages come first, because nearly all batches hold messages.
         if isinstance(body, Data):
             self.sessions.touch(meta, body, self.limits)
@@ -108,14 +122,7 @@ class Fold:
                 if self.vchannels.create(meta, body) and self.counted_from >= 0:
                     self.offsets[vcid] = Offsets()
             case kinds.Delete():
-                self._delete(vcid)
-            case kinds.Trim():
-                self._trim(vcid, body.before)
-            case kinds.Cut():
-                self._trim(vcid, body.before)
-                self.offsets.cut(vcid, body.offset)
-            case kinds.Keep():
-                self.vchannels.set_retention(vcid, body.retention_age_s)
+                self._delete(vcid, meta.tick)
             case kinds.Grant():
                 self.open.abort_of_producer(body.producer, self.sessions)
                 self.sessions.grant(meta, body.producer, self.limits)
@@ -123,24 +130,76 @@ class Fold:
                 self.open.decide(body.txn, self.sessions, reason=body.reason)
             case kinds.Broadcast():
                 self.broadcasts.add(meta, body)
+            case _:
+                self._apply_retention(meta, body, vcid)
+
+    def _apply_retention(self, meta: BatchMeta, body: Body, vcid: int) -> None:
+        match body:
+            case kinds.Trim():
+                self._raise_start(vcid, body.before, 0, meta.tick)
+            case kinds.Cut():
+                self._raise_start(vcid, body.before, body.offset, meta.tick)
+            case kinds.Keep():
+                self.vchannels.set_retention(vcid, body.retention_age_s)
+            case SetPolicy() if vcid in self.vchannels:
+                self.policies.set(vcid, body.policy)
+            case ChangeArchives():
+                self._change_archives(body, meta.tick)
 
     def _begin_term(self, meta: BatchMeta, term: kinds.Term) -> None:
         self.term, self.incarnation, self.is_closed = meta.column.term, term.incarnation, False
+        begins_archive = self.features < ARCHIVE <= term.features
         self.features, self.limits = max(self.features, term.features), term.limits
         if self.counted_from < 0 and self.features >= COUNTING:
             self.counted_from = meta.seq
             self.offsets.update(self.first_counted(meta.tick))
+        if begins_archive:
+            for vcid, channel in self.vchannels.items():
+                if self.offsets[vcid].next:
+                    self.uncopied[vcid] = channel.seq
 
-    def _delete(self, vcid: int) -> None:
+    def _delete(self, vcid: int, tick: int) -> None:
         self.open.abort_in_channel(vcid, self.sessions)
         self.vchannels.delete(vcid)
         self.kept.pop(vcid, None)
+        self.policies.pop(vcid, None)
+        self.uncopied.pop(vcid, None)
+        self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)
+        self.archives.pop(vcid, None)
         if self.offsets.pop(vcid, None) is not None:
             self.kafka_sessions.drop_channel(vcid)
 
-    def _trim(self, vcid: int, before: int) -> None:
+    def _raise_start(self, vcid: int, before: int, offset: int, tick: int) -> None:
         if self.vchannels.trim(vcid, before):
             self.kept.trim(vcid, before)
+        self.offsets.cut(vcid, offset)
+        self._drop_below_start(vcid, tick)
+
+    def _drop_below_start(self, vcid: int, tick: int) -> None:
+        if vcid in self.archives:
+            seq, offset = self.vchannels[vcid].trim_before, self.offsets[vcid].start
+            self.archive_objects.drop_slices(self.archives.drop_below(vcid, seq, offset), tick)
+
+    def _change_archives(self, record: ChangeArchives, tick: int) -> None:
+        """Apply changes that the rules of ``core/archive.py`` have admitted."""
+        new = {one.token: one for one in record.objects}
+        for extension in record.extensions:
+            self.archive_objects.add_slices(extension.slices, new, tick)
+            self._extend_archive(extension, tick)
+        for replacement in record.replacements:
+            self.archive_objects.add_slices(replacement.slices, new, tick)
+            self.archive_objects.drop_slices(self.archives.replace(replacement), tick)
+            self._drop_below_start(replacement.vcid, tick)
+
+    def _extend_archive(self, extension: Extension, tick: int) -> None:
+        vcid = extension.vcid
+        self.archives.extend(extension)
+        if extension.end_offset < self.offsets[vcid].next:
+            self.uncopied[vcid] = max(extension.low, self.uncopied.get(vcid, 0))
+        else:
+            self.uncopied.pop(vcid, None)
+        # The start may have risen while the round was copying.
+        self._drop_below_start(vcid, tick)
 
     def _mismatch(self, meta: BatchMeta) -> str | None:  # noqa: PLR0911
         """Say why the batch cannot be the next one of this log, or return None if it can."""

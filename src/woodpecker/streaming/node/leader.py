@@ -35,6 +35,7 @@ from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
@@ -134,6 +135,7 @@ class PchannelLeader:
         )
         self.tail = context.budget.open(fold.next_seq, lambda: writer.visible)
         self.runs = Runs(log, runtime, context.budget)
+        self.archive = ArchiveStore(log, self.sequencer, runtime, settings, start)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.listeners = TailListeners()
         self.rate = RateState()

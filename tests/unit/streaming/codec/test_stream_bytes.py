@@ -26,6 +26,7 @@ from woodpecker.streaming.codec.column import (
     entry_headers,
     split_headers,
 )
+from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
@@ -74,6 +75,8 @@ BODIES: list[Body] = [
     Rebalance(group="g", generation=Generation(number=1, members=(Member(id="m", client="c"),))),
     Forget(group="g"),
     Forget(group="g", vcids=(7, 8)),
+    SetPolicy(policy=Policy(compact=True, retention_bytes=9)),
+    ChangeArchives(extensions=(Extension(1, 2, 3, 4, 3),)),
 ]  # fmt: skip
 COUNTED: list[Body] = [
     BODIES[0],

@@ -1,0 +1,220 @@
+"""The bytes of a slice, which holds consecutive messages of one channel.
+
+A slice begins with its index: four bytes of magic, one for the format, and a msgpack array of the
+vcid and one ``BlockInfo`` for each block. The blocks follow without padding. Each is a msgpack array
+of ``Entry`` values, and may be compressed as a whole.
+
+The fold has the digest of the index, and the index has the digests of the blocks. Nothing in a slice
+depends on where it lies, so it can be moved to another object unchanged. An object is only its
+slices, one after another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+
+import msgspec
+from msgspec import Struct
+from xxhash import xxh3_64_intdigest
+
+from woodpecker.codec.compression import NONE, Buffer, compress, decompress
+from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.values import Properties
+
+MAGIC = b"WPSL"
+FORMAT = 1
+# The kinds of entries. They differ in the position and tick of the message with index i.
+PLAIN = 0  # native messages or a broadcast: position (seq + i, 0), tick + i
+TRANSACTION = 1  # a native transaction, or a large message that was joined: position (seq, i), tick
+KAFKA = 2  # a record batch, which is the only payload: position (seq, i), tick
+_OVERHEAD_BYTES = 48  # roughly what an entry takes beyond its messages
+
+
+class Entry(Struct, array_like=True, omit_defaults=True, gc=False):
+    """What one batch of the log delivers [C50]. The message with index i has ``offset + i``.
+
+    Compaction removes messages, but changes neither ``offset``, ``seq`` and ``tick`` nor the indexes
+    of the others.
+
+    Attributes:
+        span: the index of its last message plus one.
+        messages: the number of its messages, which is below ``span`` if there are gaps.
+        low: the ``low`` of its positions.
+        newest_ms: the newest create time in it.
+        size_bytes: the size of its messages, as quotas count it.
+        keys, properties, types: empty, or as long as ``payloads``.
+        indexes: the index of each native message. It is empty if there are no gaps, and for a Kafka
+            batch, whose records have their indexes as offset deltas.
+    """
+
+    kind: int
+    offset: int
+    span: int
+    messages: int
+    seq: int
+    tick: int
+    low: int
+    term: int
+    newest_ms: int
+    size_bytes: int
+    payloads: Sequence[bytes]
+    keys: Sequence[bytes] = ()
+    properties: Sequence[Properties] = ()
+    types: Sequence[str] = ()
+    indexes: Sequence[int] = ()
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after its last message."""
+        return self.offset + self.span
+
+    @property
+    def end_seq(self) -> int:
+        """The seq after that of its last message."""
+        return self.seq + (self.span if self.kind == PLAIN else 1)
+
+    @property
+    def last_tick(self) -> int:
+        """The tick of its last message."""
+        return self.tick + self.span - 1 if self.kind == PLAIN else self.tick
+
+
+class BlockInfo(Struct, frozen=True, array_like=True, gc=False):
+    """One row of a slice's index. ``at`` counts from the end of the index."""
+
+    at: int
+    size_bytes: int
+    raw_bytes: int
+    compression: int
+    digest: int
+    end_offset: int
+    end_seq: int
+    last_tick: int
+    newest_ms: int
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_block = msgspec.msgpack.Decoder(list[Entry]).decode
+_decode_index = msgspec.msgpack.Decoder(tuple[int, list[BlockInfo]]).decode
+_NEWEST, _MESSAGES = attrgetter("newest_ms"), attrgetter("messages")
+
+
+class SliceWriter:
+    """Builds one slice in memory from entries that are added in order.
+
+    Attributes:
+        content_bytes: the size of the messages so far.
+        size_bytes: the approximate size of the slice so far. It is 0 while the slice is empty.
+    """
+
+    def __init__(self, vcid: int, block_bytes: int, compression: int = NONE) -> None:
+        self.vcid = vcid
+        self.content_bytes = 0
+        self.size_bytes = 0
+        self._block_bytes = block_bytes
+        self._compression = compression
+        self._entries: list[Entry] = []
+        self._blocks: list[bytes] = []
+        self._index: list[BlockInfo] = []
+        self._stored_bytes = 0
+        self._first = (0, 0, 0)  # offset, seq and tick
+        self._messages = 0
+
+    def add(self, entry: Entry) -> None:
+        """Append an entry, which must not change afterwards."""
+        self._entries.append(entry)
+        self.content_bytes += entry.size_bytes
+        self.size_bytes += entry.size_bytes + _OVERHEAD_BYTES + 2 * len(entry.payloads)
+        if self.size_bytes - self._stored_bytes >= self._block_bytes:
+            self._cut_block()
+
+    def finish(self, token: int, into: bytearray) -> Slice:
+        """Append the slice to the bytes of the object ``token``. It must have an entry."""
+        if self._entries:
+            self._cut_block()
+        index = MAGIC + bytes((FORMAT,)) + _encode((self.vcid, self._index))
+        at, last = len(into), self._index[-1]
+        into += index
+        self._blocks.reverse()
+        while self._blocks:
+            into += self._blocks.pop()
+        return Slice(
+            token=token,
+            at=at,
+            size_bytes=len(into) - at,
+            index_bytes=len(index),
+            digest=xxh3_64_intdigest(index),
+            first_offset=self._first[0],
+            end_offset=last.end_offset,
+            first_seq=self._first[1],
+            end_seq=last.end_seq,
+            first_tick=self._first[2],
+            last_tick=last.last_tick,
+            newest_ms=max(map(_NEWEST, self._index)),
+            messages=self._messages,
+            content_bytes=self.content_bytes,
+        )
+
+    def _cut_block(self) -> None:
+        entries, self._entries = self._entries, []
+        if not self._index:
+            self._first = entries[0].offset, entries[0].seq, entries[0].tick
+        data = raw = _encode(entries)
+        compression = NONE
+        if self._compression != NONE and len(packed := compress(self._compression, raw)) < len(raw):
+            data, compression = packed, self._compression
+        last = entries[-1]
+        self._index.append(
+            BlockInfo(
+                at=self._stored_bytes,
+                size_bytes=len(data),
+                raw_bytes=len(raw),
+                compression=compression,
+                digest=xxh3_64_intdigest(data),
+                end_offset=last.end_offset,
+                end_seq=last.end_seq,
+                last_tick=last.last_tick,
+                newest_ms=max(map(_NEWEST, entries)),
+            )
+        )
+        self._blocks.append(data)
+        self._messages += sum(map(_MESSAGES, entries))
+        self.size_bytes = self._stored_bytes = self._stored_bytes + len(data)
+
+
+def decode_index(data: Buffer, of: Slice, *, where: str = "slice") -> list[BlockInfo]:
+    """Decode the index of a slice. ``data`` begins where the slice does, and may be longer.
+
+    Raises:
+        Corrupt: these are not the bytes that were written.
+        InvalidRequest: a newer version wrote the slice.
+    """
+    view = memoryview(data)[: of.index_bytes]
+    if xxh3_64_intdigest(view) != of.digest or view[:4] != MAGIC:
+        raise Corrupt(f"{where}: the index of the slice fails its checksum", where=where)
+    if view[4] != FORMAT:
+        raise InvalidRequest(f"{where}: slice of format {view[4]}; this version reads {FORMAT}")
+    try:
+        return _decode_index(view[5:])[1]
+    except msgspec.MsgspecError as error:
+        raise Corrupt(f"{where}: index of the slice: {error}", where=where) from error
+
+
+def check_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> None:
+    """Raise Corrupt unless ``data`` is exactly the block that was written."""
+    if xxh3_64_intdigest(data) != block.digest:
+        text = f"{where}: the block that ends at offset {block.end_offset} fails its checksum"
+        raise Corrupt(text, where=where)
+
+
+def decode_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> list[Entry]:
+    """Decode exactly the bytes of one block. Raises: Corrupt."""
+    check_block(data, block, where=where)
+    if block.compression != NONE:
+        data = decompress(block.compression, data, block.raw_bytes, where=where)
+    try:
+        return _decode_block(data)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise Corrupt(f"{where}: block of a slice: {error}", where=where) from error

@@ -1,0 +1,143 @@
+"""The records that describe the archive, in which each channel's messages lie apart from the log.
+
+A *slice* holds consecutive messages of one channel, and an *object* holds the slices of many
+channels. All these structs are stored as they are declared, so the order of their fields is a format.
+
+A channel's start has no record of its own. It is raised by ``Cut``, whether a user deletes records or
+they expire.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+NEVER_MS = (1 << 63) - 1
+
+
+class Policy(Struct, frozen=True, array_like=True):
+    """What a channel keeps, apart from its retention age. The defaults are Kafka's.
+
+    Attributes:
+        compact: only the newest message of each key is kept.
+        delete: age and size remove messages. It is false for ``cleanup.policy=compact`` alone.
+        retention_bytes: the oldest messages are removed as long as this much remains.
+    """
+
+    compact: bool = False
+    delete: bool = True
+    retention_bytes: int | None = None
+    min_compaction_lag_ms: int = 0
+    max_compaction_lag_ms: int = NEVER_MS
+    min_dirty_ratio: float = 0.5
+    delete_retention_ms: int = 86_400_000
+
+
+DEFAULT_POLICY = Policy()
+
+
+class Slice(Struct, frozen=True, array_like=True, gc=False):
+    """Where one slice is stored, and which messages it holds. It is never empty.
+
+    The bounds are those of its first and last entry. Offsets may have gaps inside a slice and
+    between slices.
+
+    Attributes:
+        token: identifies its object.
+        at: the position of its first byte in the object.
+        size_bytes: its stored size, including the index with which it begins.
+        digest: the XXH3-64 digest of the index, which in turn has the digests of the blocks.
+        newest_ms: the newest create time in it.
+        content_bytes: the size of its messages, as quotas and retention by size count it.
+        tombstones_us: when a compaction last removed the values that its tombstones delete, or 0
+            if it has no such tombstones.
+        has_unreadable: a compaction found a batch in it that cannot be unpacked.
+    """
+
+    token: int
+    at: int
+    size_bytes: int
+    index_bytes: int
+    digest: int
+    first_offset: int
+    end_offset: int
+    first_seq: int
+    end_seq: int
+    first_tick: int
+    last_tick: int
+    newest_ms: int
+    messages: int
+    content_bytes: int
+    tombstones_us: int = 0
+    has_unreadable: bool = False
+
+    @property
+    def place(self) -> tuple[int, int]:
+        """The token and position, which no other slice has."""
+        return self.token, self.at
+
+
+class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):
+    """An object that holds slices.
+
+    Attributes:
+        token: a random number.
+        leader_tick: the tick at which its writer became leader.
+        storage: the index of the log's storage to which it was written.
+        live_bytes: the size of its slices that are still listed. The fold computes this.
+        dead_tick: since when it has had dead bytes, or 0. The fold computes this as well.
+    """
+
+    token: int
+    leader_tick: int
+    storage: int
+    size_bytes: int
+    live_bytes: int = 0
+    dead_tick: int = 0
+
+
+class Extension(Struct, frozen=True, array_like=True):
+    """Moves the end of one channel's archive. It has no slices if nothing was worth copying.
+
+    Attributes:
+        from_seq: where the archive ended when the round began.
+        end_seq: everything that is delivered below this seq has been copied or left out.
+        end_offset: the channel's next offset at ``end_seq``.
+        low: reading the log from here yields, whole, everything delivered from ``end_seq`` on.
+    """
+
+    vcid: int
+    from_seq: int
+    end_seq: int
+    end_offset: int
+    low: int
+    slices: tuple[Slice, ...] = ()
+
+
+class Replacement(Struct, frozen=True, array_like=True):
+    """Replaces adjacent slices of one channel, after merging, moving or compacting them.
+
+    A new slice may be one of the old ones with other notes. Both lists may be empty.
+
+    Attributes:
+        old: the ``place`` of each slice that is replaced, in order.
+        clean_offset: everything below this offset is compacted now. A lower value changes nothing.
+    """
+
+    vcid: int
+    old: tuple[tuple[int, int], ...]
+    slices: tuple[Slice, ...]
+    clean_offset: int = 0
+
+
+class SetPolicy(Struct, frozen=True, kw_only=True):
+    """Sets the policy of the channel ``vcid``."""
+
+    policy: Policy
+
+
+class ChangeArchives(Struct, frozen=True, kw_only=True):
+    """Changes the archives of several channels. ``objects`` describes those of the new slices."""
+
+    objects: tuple[ArchiveObject, ...] = ()
+    extensions: tuple[Extension, ...] = ()
+    replacements: tuple[Replacement, ...] = ()

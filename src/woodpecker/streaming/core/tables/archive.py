@@ -1,0 +1,161 @@
+"""The tables of the archive. They are empty below feature level 3. ``core/archive.py`` has the rules."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Mapping
+from operator import attrgetter
+
+from msgspec import Struct, structs
+
+from woodpecker.streaming.core.archive_records import (
+    DEFAULT_POLICY,
+    ArchiveObject,
+    Extension,
+    Policy,
+    Replacement,
+    Slice,
+)
+from woodpecker.streaming.core.tables.base import Table
+
+_END_SEQ, _END_OFFSET = attrgetter("end_seq"), attrgetter("end_offset")
+
+
+class Archive(Struct, frozen=True, array_like=True):
+    """The slices of one channel, oldest first. The first may begin below the channel's start.
+
+    Attributes:
+        end_seq: what is delivered below this seq is in the slices, or is no longer kept.
+        end_offset: the channel's next offset at ``end_seq``.
+        clean_offset: everything below this offset has been compacted.
+        content_bytes: the sum over its slices.
+    """
+
+    end_seq: int = 0
+    end_offset: int = 0
+    clean_offset: int = 0
+    content_bytes: int = 0
+    slices: tuple[Slice, ...] = ()
+
+    def at_seq(self, seq: int) -> int:
+        """Return the number of the first slice with a message at ``seq`` or later."""
+        return bisect_right(self.slices, seq, key=_END_SEQ)
+
+    def at_offset(self, offset: int) -> int:
+        """Return the number of the first slice with a message at ``offset`` or later."""
+        return bisect_right(self.slices, offset, key=_END_OFFSET)
+
+    def at_tick(self, tick: int) -> int:
+        """Return the number of the first slice with a message at ``tick`` or later."""
+        return bisect_left(self.slices, tick, key=attrgetter("last_tick"))
+
+    def find(self, places: tuple[tuple[int, int], ...]) -> int | None:
+        """Return the number of the first of these slices, or None unless all follow each other."""
+        if not places:
+            return 0
+        token, at = places[0]
+        for number, one in enumerate(self.slices):
+            if one.token == token and one.at == at:
+                found = tuple(each.place for each in self.slices[number : number + len(places)])
+                return number if found == places else None
+        return None
+
+
+NO_ARCHIVE = Archive()
+
+
+class ObjectTable(Table[int, ArchiveObject]):
+    """Holds by token the objects that have at least one listed slice."""
+
+    def add_slices(
+        self, slices: Iterable[Slice], new: Mapping[int, ArchiveObject], tick: int
+    ) -> None:
+        """Count slices as live. ``new`` describes the objects that may not be listed yet."""
+        for one in slices:
+            self._count(self.get(one.token) or new[one.token], one.size_bytes, tick)
+
+    def drop_slices(self, slices: Iterable[Slice], tick: int) -> None:
+        """Count slices as dead, and forget the objects that have no other."""
+        for one in slices:
+            self._count(self[one.token], -one.size_bytes, tick)
+
+    def _count(self, known: ArchiveObject, more_bytes: int, tick: int) -> None:
+        live_bytes = known.live_bytes + more_bytes
+        if not live_bytes:
+            del self[known.token]
+            return
+        dead_tick = (known.dead_tick or tick) if live_bytes < known.size_bytes else 0
+        self[known.token] = structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick)
+
+
+class ArchiveTable(Table[int, Archive]):
+    """Holds the archives by vcid. A channel has no row before its first round."""
+
+    def of(self, vcid: int) -> Archive:
+        """Return a channel's archive, which may be empty."""
+        return self.get(vcid, NO_ARCHIVE)
+
+    def extend(self, change: Extension) -> None:
+        """Append the slices of a round and move the end."""
+        before = self.of(change.vcid)
+        self[change.vcid] = Archive(
+            change.end_seq,
+            change.end_offset,
+            before.clean_offset,
+            before.content_bytes + _content_of(change.slices),
+            before.slices + change.slices,
+        )
+
+    def replace(self, change: Replacement) -> tuple[Slice, ...]:
+        """Replace slices that are listed, and return them."""
+        before = self[change.vcid]
+        first = before.find(change.old)
+        assert first is not None
+        end = first + len(change.old)
+        old = before.slices[first:end]
+        self[change.vcid] = structs.replace(
+            before,
+            clean_offset=max(before.clean_offset, change.clean_offset),
+            content_bytes=before.content_bytes + _content_of(change.slices) - _content_of(old),
+            slices=before.slices[:first] + change.slices + before.slices[end:],
+        )
+        return old
+
+    def drop_below(self, vcid: int, seq: int, offset: int) -> tuple[Slice, ...]:
+        """Remove the slices that lie wholly below a channel's start, and return them."""
+        before = self.of(vcid)
+        count = max(before.at_seq(seq), before.at_offset(offset))
+        old = before.slices[:count]
+        if old:
+            content_bytes = before.content_bytes - _content_of(old)
+            self[vcid] = structs.replace(
+                before, content_bytes=content_bytes, slices=before.slices[count:]
+            )
+        return old
+
+
+class UncopiedTable(Table[int, int]):
+    """Holds by vcid the seq from which the log must be read to get a channel's uncopied messages.
+
+    A channel has a row only while it has messages beyond the end of its archive. This is a table of
+    its own so that a batch costs one lookup.
+    """
+
+
+class PolicyTable(Table[int, Policy]):
+    """Holds by vcid the policies that differ from the default."""
+
+    def of(self, vcid: int) -> Policy:
+        """Return a channel's policy."""
+        return self.get(vcid, DEFAULT_POLICY)
+
+    def set(self, vcid: int, policy: Policy) -> None:
+        """Change a channel's policy."""
+        if policy == DEFAULT_POLICY:
+            self.pop(vcid, None)
+        else:
+            self[vcid] = policy
+
+
+def _content_of(slices: Iterable[Slice]) -> int:
+    return sum(one.content_bytes for one in slices)

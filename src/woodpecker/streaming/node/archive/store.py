@@ -1,0 +1,201 @@
+"""Writes and reads the objects of a pchannel's archive, and records changes to it in the log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+
+from msgspec import structs
+
+from woodpecker import Log
+from woodpecker.codec.compression import NONE, Buffer
+from woodpecker.errors import Corrupt, NotFound
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.codec.slices import (
+    BlockInfo,
+    Entry,
+    SliceWriter,
+    decode_block,
+    decode_index,
+)
+from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.archive_records import (
+    ArchiveObject,
+    Extension,
+    Policy,
+    Replacement,
+    Slice,
+)
+from woodpecker.streaming.node.sequencer import Sequencer
+from woodpecker.streaming.settings import StreamSettings
+
+READ_BYTES = 4 << 20  # background work reads this much with one request
+
+
+class NewObject:
+    """An object that is being filled with slices. ``ArchiveStore.new_object`` makes one.
+
+    Attributes:
+        stored: its description once it has been written and read back, and None until then.
+    """
+
+    def __init__(self, token: int) -> None:
+        self.token = token
+        self.data = bytearray()
+        self.stored: ArchiveObject | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the slices that were added and are not yet written."""
+        return len(self.data)
+
+    def add(self, writer: SliceWriter) -> Slice:
+        """Finish a slice that has at least one entry, and append it."""
+        return writer.finish(self.token, self.data)
+
+    def add_copy(self, old: Slice, data: Buffer) -> Slice:
+        """Append the unchanged bytes of a slice of another object."""
+        moved = structs.replace(old, token=self.token, at=len(self.data))
+        self.data += data
+        return moved
+
+
+class ArchiveStore:
+    """One leader's access to the archive. Use it from one event loop.
+
+    Attributes:
+        leader_tick: the tick at which this leader began. The names of its objects carry it [C54].
+        pending: the tokens of objects that a record may still name. They must not be deleted.
+        compression: the code of the compression for new blocks, which follows the log's option.
+        written_bytes: the size of all objects that this leader has written.
+    """
+
+    def __init__(
+        self,
+        log: Log,
+        sequencer: Sequencer,
+        runtime: Runtime,
+        settings: StreamSettings,
+        leader_tick: int,
+    ) -> None:
+        self.leader_tick = leader_tick
+        self.pending: set[int] = set()
+        self.compression = NONE
+        self.written_bytes = 0
+        self._name = log.name
+        self._objects = log.objects
+        self._sequencer = sequencer
+        self._runtime = runtime
+        self._settings = settings
+
+    # --- reading ---
+
+    def where(self, of: Slice) -> str:
+        """Describe a slice for an error message."""
+        return f"log {self._name!r} archive object {of.token:016x} at byte {of.at}"
+
+    async def read(self, of: Slice, start: int = 0, length: int | None = None) -> Buffer:
+        """Read bytes of a slice with one request. ``start`` counts from its first byte.
+
+        Raises:
+            NotFound: the slice was replaced or dropped, or its object is lost. Consult the fold.
+            Corrupt: the object is too short.
+            Unavailable: the store is unreachable.
+        """
+        stored = self._sequencer.fold.archive_objects.get(of.token)
+        if stored is None:
+            raise NotFound(f"{self.where(of)} is no longer in use")
+        length = of.size_bytes - start if length is None else min(length, of.size_bytes - start)
+        data = await self._objects.read(
+            archive.name_of(stored), start=of.at + start, length=length, storage=stored.storage
+        )
+        if len(data) != length:
+            raise Corrupt(f"{self.where(of)}: the object is too short", where=self.where(of))
+        return data
+
+    async def blocks(self, of: Slice) -> AsyncIterator[tuple[BlockInfo, memoryview]]:
+        """Yield the stored blocks of a slice, unchecked. Raises: the errors of ``read``."""
+        data = memoryview(await self.read(of, 0, max(READ_BYTES, of.index_bytes)))
+        begin = 0
+        for block in decode_index(data, of, where=self.where(of)):
+            at = of.index_bytes + block.at
+            if at + block.size_bytes > begin + len(data):
+                data = memoryview(await self.read(of, at, max(READ_BYTES, block.size_bytes)))
+                begin = at
+            yield block, data[at - begin : at - begin + block.size_bytes]
+
+    async def entries(self, of: Slice) -> AsyncIterator[list[Entry]]:
+        """Yield the entries of a slice, block by block. Raises: the errors of ``read``."""
+        async for block, data in self.blocks(of):
+            yield decode_block(data, block, where=self.where(of))
+
+    # --- writing ---
+
+    def new_slice(self, vcid: int) -> SliceWriter:
+        """Begin a slice of a channel."""
+        return SliceWriter(vcid, self._settings.archive_block_bytes, self.compression)
+
+    @contextmanager
+    def new_object(self) -> Iterator[NewObject]:
+        """Begin an object. Write it and record its slices before the block ends, or never."""
+        new = NewObject(int(self._runtime.token()[:16], 16) >> 1)
+        self.pending.add(new.token)
+        try:
+            yield new
+        finally:
+            self.pending.discard(new.token)
+
+    async def write(self, new: NewObject) -> None:
+        """Write an object to the log's current storage and read it back [C52], unless it is empty.
+
+        Raises: Unavailable, OutcomeUnknown; Corrupt if other bytes come back.
+        """
+        if not new.data:
+            return
+        data, new.data = new.data, bytearray()
+        storage = await self._objects.current_storage()
+        stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
+        name = archive.name_of(stored)
+        await self._objects.put(name, memoryview(data).toreadonly(), storage=storage)
+        self.written_bytes += len(data)
+        for at in range(0, len(data), READ_BYTES):
+            back = await self._objects.read(name, start=at, length=READ_BYTES, storage=storage)
+            if len(back) != min(READ_BYTES, len(data) - at) or not data.startswith(back, at):
+                where = f"log {self._name!r} object {name}"
+                raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
+        new.stored = stored
+
+    def extend(self, changes: Iterable[Extension], new: Iterable[NewObject]) -> list[Extension]:
+        """Sequence the extensions that are admitted, at most one for each channel, and return them.
+
+        Raises: the errors of ``Sequencer.write``. Some of them may have been sequenced by then.
+        """
+        admitted = [one for one in changes if archive.may_extend(self._sequencer.fold, one)]
+        self._record(admitted, new)
+        return admitted
+
+    def replace(
+        self,
+        changes: Iterable[Replacement],
+        new: Iterable[NewObject],
+        policies: Mapping[int, Policy],
+    ) -> list[Replacement]:
+        """Sequence the replacements that are admitted, and return them. They must not overlap.
+
+        Args:
+            policies: by vcid, the policy that was in force when the work began.
+
+        Raises: the same errors as ``extend``.
+        """
+        fold = self._sequencer.fold
+        admitted = [one for one in changes if archive.may_replace(fold, one, policies[one.vcid])]
+        self._record(admitted, new)
+        return admitted
+
+    def _record(self, changes: Sequence[archive.Change], new: Iterable[NewObject]) -> None:
+        # Nothing is awaited between these records. Otherwise an object could lose the slices of the
+        # first one, and be deleted before the second one names it.
+        objects = {one.token: one.stored for one in new if one.stored is not None}
+        assert self.pending.issuperset(objects)
+        for record in archive.records_of(changes, objects):
+            self._sequencer.write_control(record)

@@ -1,0 +1,54 @@
+"""The bytes of slices."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.msgpack import encode
+
+from woodpecker.codec.compression import LZ4, NONE, ZSTD
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.codec import slices
+from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, decode_index
+
+ENTRIES = [
+    Entry(slices.PLAIN, 5, 2, 2, 10, 100, 9, 1, 7, 200, [b"a" * 100, b"b" * 100]),
+    Entry(slices.KAFKA, 8, 4, 3, 12, 102, 12, 1, 90, 70, [b"k" * 70]),
+    Entry(slices.TRANSACTION, 12, 3, 1, 20, 110, 13, 2, 8, 9, [b"v"], [b"k"], [((b"n", b"v"),)], ["t"], [2]),
+]  # fmt: skip
+
+
+def read(data, stored):
+    data = data[stored.at : stored.at + stored.size_bytes]
+    blocks = data[stored.index_bytes :]
+    index = decode_index(data, stored)
+    return [decode_block(blocks[one.at : one.at + one.size_bytes], one) for one in index]
+
+
+def written(compression=NONE):
+    writer, data = SliceWriter(1, 200, compression), bytearray(b"before")
+    for entry in ENTRIES:
+        writer.add(entry)
+    return data, writer.finish(7, data)
+
+
+@pytest.mark.parametrize("compression", [NONE, ZSTD, LZ4])
+def test_a_slice_gives_its_entries_back_in_blocks(compression):
+    data, stored = written(compression)
+    assert encode(read(data, stored)) == encode([ENTRIES[:1], ENTRIES[1:]])
+    assert (stored.first_offset, stored.end_offset, stored.first_seq, stored.end_seq) == (
+        5,
+        15,
+        10,
+        21,
+    )
+    assert (stored.first_tick, stored.last_tick, stored.newest_ms) == (100, 110, 90)
+    assert (stored.messages, stored.content_bytes) == (6, 279)
+
+
+def test_every_changed_byte_is_noticed():
+    data, stored = written()
+    for at in range(stored.at, len(data)):
+        damaged = data.copy()
+        damaged[at] ^= 1
+        with pytest.raises(Corrupt):
+            read(damaged, stored)
