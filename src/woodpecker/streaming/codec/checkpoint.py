@@ -25,6 +25,9 @@ from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import Marks
 from woodpecker.streaming.core.tables.archive import Archive
+from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
+from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
+from woodpecker.streaming.core.txn_records import PendingOffset, Target
 
 MAGIC = b"WPSC"
 FORMAT = 3
@@ -61,6 +64,11 @@ class _Fold(msgspec.Struct, array_like=True):
     archives: list[msgspec.Raw] = []
     archive_objects: list[msgspec.Raw] = []
     uncopied: list[msgspec.Raw] = []
+    transactional_ids: list[msgspec.Raw] = []
+    open_txns: list[msgspec.Raw] = []
+    closed_txns: list[msgspec.Raw] = []
+    aborted_txns: list[msgspec.Raw] = []
+    pending_offsets: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -77,6 +85,11 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "archives": msgspec.msgpack.Decoder(tuple[int, Archive]).decode,
     "archive_objects": msgspec.msgpack.Decoder(tuple[int, ArchiveObject]).decode,
     "uncopied": msgspec.msgpack.Decoder(tuple[int, int]).decode,
+    "transactional_ids": msgspec.msgpack.Decoder(tuple[str, TransactionalId]).decode,
+    "open_txns": msgspec.msgpack.Decoder(tuple[Target, tuple[OpenTxn, ...]]).decode,
+    "closed_txns": msgspec.msgpack.Decoder(tuple[tuple[Target, int], ClosedTxn]).decode,
+    "aborted_txns": msgspec.msgpack.Decoder(tuple[tuple[int, int, int], AbortedTxn]).decode,
+    "pending_offsets": msgspec.msgpack.Decoder(tuple[str, tuple[PendingOffset, ...]]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 _NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS}  # by format

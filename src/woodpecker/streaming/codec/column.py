@@ -17,7 +17,7 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import archive_records, batch_meta
+from woodpecker.streaming.core import archive_records, batch_meta, txn_records
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
 from woodpecker.streaming.core.values import Properties
 
@@ -127,7 +127,13 @@ class _Forget(_Head):
 
 
 _WITH_ROWS = (batch_meta.Commit, batch_meta.Rebalance)
-_DELIVERING = (batch_meta.Data, batch_meta.Broadcast, batch_meta.Records)
+_DELIVERING = (
+    batch_meta.Records,
+    batch_meta.Data,
+    batch_meta.Broadcast,
+    batch_meta.TxnRecords,
+    txn_records.Marker,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +153,7 @@ def _kind(number: int, body: type[Any], wire: type[Any] | None = None) -> _Kind:
     names = body.__struct_fields__
     if wire is None:
         declared = [(field.name, field.type) for field in msgspec.structs.fields(body)]
+        declared += [("offset", _Number)] if body in _DELIVERING else []
         wire = msgspec.defstruct(body.__name__, declared, bases=(_Head,))
     getter = attrgetter(*names) if names else None
     values = _values_of(getter, len(names))
@@ -190,6 +197,15 @@ _KINDS = (
     _kind(16 | REQUIRED, batch_meta.Keep, _Keep),
     _kind(17 | REQUIRED, archive_records.SetPolicy),
     _kind(18 | REQUIRED, archive_records.ChangeArchives),
+    _kind(30 | REQUIRED, batch_meta.TxnRecords),
+    _kind(31 | REQUIRED, txn_records.Marker),
+    _kind(32 | REQUIRED, txn_records.TxnOffsets),
+    _kind(33 | REQUIRED, txn_records.GroupMarker),
+    _kind(34 | REQUIRED, txn_records.TxnEpoch),
+    _kind(35 | REQUIRED, txn_records.TxnAdd),
+    _kind(36 | REQUIRED, txn_records.TxnDecision),
+    _kind(37 | REQUIRED, txn_records.TxnComplete),
+    _kind(38 | REQUIRED, txn_records.TxnForget),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.groups import Committed, Generation
+from woodpecker.streaming.core.txn_records import TxnRecord
 
 NO_TXN = -1
 NO_OFFSET = -1
@@ -129,6 +130,16 @@ class Records(Struct, frozen=True, kw_only=True):
     sequence: int = -1  # of its first record
 
 
+class TxnRecords(Records, frozen=True, kw_only=True):
+    """A record batch that belongs to the transaction ``number`` of its producer.
+
+    ``core/tables/participants.py`` has the outcomes of these transactions.
+    """
+
+    number: int
+    transactional_id: str
+
+
 class Cut(Struct, frozen=True, kw_only=True):
     """Moves the start of the channel ``vcid`` forward.
 
@@ -192,6 +203,7 @@ Body = (
     | Forget
     | SetPolicy
     | ChangeArchives
+    | TxnRecord
 )  # fmt: skip
 
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core import txn_records
 from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
 from woodpecker.streaming.core.features import ARCHIVE
@@ -34,8 +35,16 @@ from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.groups import GroupTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.offsets import OffsetTable
+from woodpecker.streaming.core.tables.participants import (
+    AbortedTxnTable,
+    ClosedTxn,
+    ClosedTxnTable,
+    OpenTxnTable,
+    PendingOffsetTable,
+)
 from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
 from woodpecker.streaming.core.tables.sizes import SizeTable
+from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 
 __all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
@@ -73,6 +82,11 @@ class Fold:
     archives: ArchiveTable = field(default_factory=ArchiveTable)
     archive_objects: ObjectTable = field(default_factory=ObjectTable)
     uncopied: UncopiedTable = field(default_factory=UncopiedTable)
+    transactional_ids: TransactionalIdTable = field(default_factory=TransactionalIdTable)
+    open_txns: OpenTxnTable = field(default_factory=OpenTxnTable)
+    closed_txns: ClosedTxnTable = field(default_factory=ClosedTxnTable)
+    aborted_txns: AbortedTxnTable = field(default_factory=AbortedTxnTable)
+    pending_offsets: PendingOffsetTable = field(default_factory=PendingOffsetTable)
 
     @property
     def low(self) -> int:
@@ -103,9 +117,15 @@ class Fold:
             total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
             self.sessions.add_result(meta, body, total)
         elif isinstance(body, kinds.Records):
-            self.kafka_sessions.add_batch(meta, body, self.limits)
+            self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
+            if type(body) is kinds.TxnRecords:
+                self.open_txns.add_write(vcid, meta, body)
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
             self.groups.apply(body, meta.tick)
+            if body.group in self.pending_offsets:
+                self.pending_offsets.overrule(body)
+        elif isinstance(body, txn_records.TxnRecord):
+            self._apply_txn(meta, body, vcid)
         else:
             self._apply_control(meta, body, vcid)
         if self.counted_from >= 0 and meta.size_bytes and (channel := self.vchannels.get(vcid)):
@@ -132,6 +152,28 @@ class Fold:
                 self.broadcasts.add(meta, body)
             case _:
                 self._apply_retention(meta, body, vcid)
+
+    def _apply_txn(self, meta: BatchMeta, body: txn_records.TxnRecord, vcid: int) -> None:
+        match body:
+            case txn_records.Marker():
+                txn = self.open_txns.close(vcid, body.producer)
+                closed = ClosedTxn(body.number, meta.tick)
+                self.closed_txns.add((vcid, body.producer), closed, self.limits)
+                if txn is not None and not body.is_commit:
+                    self.aborted_txns.add(vcid, txn, meta)
+            case txn_records.TxnOffsets():
+                self.open_txns.add_write(body.group, meta, body)
+                self.pending_offsets.add(body)
+            case txn_records.GroupMarker(group=group):
+                self.open_txns.close(group, body.producer)
+                closed = ClosedTxn(body.number, meta.tick)
+                self.closed_txns.add((group, body.producer), closed, self.limits)
+                taken = self.pending_offsets.close(group, body.producer, is_commit=body.is_commit)
+                if taken:
+                    commit = kinds.Commit(group=group, offsets=tuple(taken.items()))
+                    self.groups.apply(commit, meta.tick)
+            case _:
+                self.transactional_ids.apply(body, meta.seq, meta.tick)
 
     def _apply_retention(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
@@ -162,6 +204,8 @@ class Fold:
         self.open.abort_in_channel(vcid, self.sessions)
         self.vchannels.delete(vcid)
         self.kept.pop(vcid, None)
+        self.open_txns.pop(vcid, None)
+        self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)
         self.uncopied.pop(vcid, None)
         self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)

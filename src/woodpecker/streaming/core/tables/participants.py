@@ -1,0 +1,189 @@
+"""What the partitions and consumer groups of a log know about Kafka's transactions.
+
+A transaction is identified by its producer id and its number. A transactional batch is committed
+unless its transaction is listed as open or aborted. ``core/txn_participant.py`` decides which
+records are written.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from msgspec import Struct
+
+from woodpecker.streaming.core.batch_meta import (
+    BatchMeta,
+    Commit,
+    Forget,
+    Rebalance,
+    TableLimits,
+    TxnRecords,
+)
+from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.txn_records import PendingOffset, Target, TxnOffsets
+
+
+class OpenTxn(Struct, frozen=True, array_like=True):
+    """A transaction that has written to a participant and has no marker there yet.
+
+    ``offset``, ``seq``, ``tick`` and ``low`` are those of its first record there. In a consumer
+    group, ``offset`` is -1.
+    """
+
+    transactional_id: str
+    producer: int
+    epoch: int
+    number: int
+    offset: int
+    seq: int
+    tick: int
+    low: int
+
+
+class ClosedTxn(Struct, frozen=True, array_like=True):
+    """The number and the tick of a producer's newest marker at one participant."""
+
+    number: int
+    tick: int
+
+
+class AbortedTxn(Struct, frozen=True, array_like=True):
+    """Where an aborted transaction begins in a channel, and where its marker is."""
+
+    first_offset: int
+    marker_offset: int
+    marker_seq: int
+
+
+class OpenTxnTable(Table[Target, tuple[OpenTxn, ...]]):
+    """Holds the open transactions of each participant that has any, oldest first."""
+
+    def of(self, target: Target, producer: int) -> OpenTxn | None:
+        """Return the producer's open transaction at a participant, or None."""
+        for txn in self.get(target, ()):
+            if txn.producer == producer:
+                return txn
+        return None
+
+    def add_write(self, target: Target, meta: BatchMeta, write: TxnRecords | TxnOffsets) -> None:
+        """Open the write's transaction, unless it is open."""
+        if self.of(target, write.producer) is None:
+            txn = OpenTxn(
+                write.transactional_id, write.producer, write.epoch, write.number,
+                meta.column.offset, meta.seq, meta.tick, meta.column.low,
+            )  # fmt: skip
+            self[target] = (*self.get(target, ()), txn)
+
+    def close(self, target: Target, producer: int) -> OpenTxn | None:
+        """Remove and return the producer's open transaction, if it has one."""
+        txn = self.of(target, producer)
+        if txn is not None:
+            self[target] = tuple(one for one in self[target] if one is not txn)
+            if not self[target]:
+                del self[target]
+        return txn
+
+
+class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
+    """Holds the newest marker by (participant, producer id), oldest first [C70].
+
+    Rows are evicted like the sessions of producers, so none goes while it is young.
+    """
+
+    def add(self, key: tuple[Target, int], closed: ClosedTxn, limits: TableLimits) -> None:
+        """Record a marker."""
+        if self.pop(key, None) is None:
+            self._make_room(closed.tick, limits)
+        self[key] = closed
+
+    def _make_room(self, tick: int, limits: TableLimits) -> None:
+        evicted: list[tuple[Target, int]] = []
+        for key, oldest in self.items():
+            is_full = len(self) - len(evicted) >= limits.sessions
+            kept_us = limits.session_young_us if is_full else limits.session_forget_us
+            if tick - oldest.tick <= kept_us:
+                break
+            evicted.append(key)
+        for key in evicted:
+            del self[key]
+
+
+_AbortedKey = tuple[int, int, int]
+
+
+class AbortedTxnTable(Table[_AbortedKey, AbortedTxn]):
+    """Holds the aborted transactions by (vcid, producer id, number), in the order of their markers."""
+
+    # The index is built from the rows when it is first needed. As a slot it is neither copied nor
+    # stored in a checkpoint.
+    __slots__ = ("_index",)
+    _index: dict[int, deque[_AbortedKey]]
+
+    def add(self, vcid: int, txn: OpenTxn, marker: BatchMeta) -> None:
+        """Record that ``marker`` aborted a transaction."""
+        key = vcid, txn.producer, txn.number
+        if key not in self:
+            self._by_channel().setdefault(vcid, deque()).append(key)
+        self[key] = AbortedTxn(txn.offset, marker.column.offset, marker.seq)
+
+    def forget(self, vcid: int, before_seq: int) -> None:
+        """Remove a channel's transactions whose markers lie below ``before_seq``."""
+        keys = self._by_channel().get(vcid)
+        while keys and self[keys[0]].marker_seq < before_seq:
+            del self[keys.popleft()]
+        if keys is not None and not keys:
+            del self._index[vcid]
+
+    def _by_channel(self) -> dict[int, deque[_AbortedKey]]:
+        if not hasattr(self, "_index"):
+            self._index = {}
+            for key in self:
+                self._index.setdefault(key[0], deque()).append(key)
+        return self._index
+
+
+class PendingOffsetTable(Table[str, tuple[PendingOffset, ...]]):
+    """Holds the pending offsets of each consumer group that has any, in the order of writing.
+
+    Of two commits for one partition, the one that was written later wins [C76]. So an offset that
+    takes effect removes the pending ones before it.
+    """
+
+    def add(self, record: TxnOffsets) -> None:
+        """Add a transaction's offsets, in place of its earlier ones for the same partitions."""
+        new = {(one.producer, one.vcid): one for one in record.offsets}
+        old = [one for one in self.get(record.group, ()) if (one.producer, one.vcid) not in new]
+        self._keep(record.group, [*old, *new.values()])
+
+    def overrule(self, record: Commit | Rebalance | Forget) -> None:
+        """Remove the pending offsets that a later commit or deletion replaces."""
+        if isinstance(record, Rebalance):
+            return
+        pending = self.get(record.group, ())
+        if isinstance(record, Commit):
+            vcids = {vcid for vcid, _ in record.offsets}
+        else:
+            vcids = set(record.vcids) or {one.vcid for one in pending}
+        self._keep(record.group, [one for one in pending if one.vcid not in vcids])
+
+    def close(self, group: str, producer: int, *, is_commit: bool) -> dict[int, Committed]:
+        """Remove a producer's pending offsets, and return by vcid those that take effect."""
+        taken: dict[int, Committed] = {}
+        kept = []
+        for one in reversed(self.get(group, ())):
+            if one.producer != producer:
+                if one.vcid not in taken:
+                    kept.append(one)
+            elif is_commit:
+                taken[one.vcid] = Committed(
+                    offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata
+                )
+        self._keep(group, kept[::-1])
+        return taken
+
+    def _keep(self, group: str, pending: list[PendingOffset]) -> None:
+        if pending:
+            self[group] = tuple(pending)
+        else:
+            self.pop(group, None)

@@ -1,0 +1,247 @@
+"""The decisions of a Kafka transaction coordinator, as functions of one transactional id's row.
+
+Each function returns the records to write, or a refusal. The caller writes the records without
+awaiting anything in between, and responds once the row is durable [C6]. A refusal other than
+``CONCURRENT`` also needs a proof of ownership [C7].
+
+- [C67] An id has one transaction at a time. The next one opens only after all markers of the last
+  one are durable, or its batches would join the last one.
+- [C68] A new producer and a timeout both abort the open transaction and raise the epoch in one
+  record. Otherwise the old producer could go on and commit the second half alone.
+- [C71] One record decides the outcome, and it is durable before any marker is sent.
+- [C73] A producer cannot go back to an older connection. An EndTxn that was delayed on an abandoned
+  connection would otherwise end the next transaction halfway.
+- [C74] After a restore, an id gets a new producer id before it opens a transaction. Restored
+  partitions may know later epochs than the coordinator, and would take new batches for retries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from msgspec import Struct
+
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
+from woodpecker.streaming.core.txn_records import (
+    NO_PRODUCER,
+    IdRecord,
+    Participant,
+    TxnAdd,
+    TxnDecision,
+    TxnEpoch,
+)
+
+# Epochs have 16 bits, and the highest one is left for a timeout to fence the producer with.
+LAST_EPOCH = 32_766
+TIMEOUT_MAX_MS = 3_600_000
+ID_MAX_BYTES = 1_024
+KEPT_US = 7 * 24 * 3_600_000_000  # for an id without an unfinished transaction
+IDS_MAX = 65_536  # in one log
+RECORD_ROOM_BYTES = 32 << 10  # for the participants in one record
+PARTICIPANT_BYTES = 24  # at most, without its strings
+
+# The values of ``Refusal.reason``. A fenced producer gets the kind STALE_PRODUCER.
+BAD_STATE = "transaction state"
+UNKNOWN_PRODUCER = "producer id mapping"
+CONCURRENT = "concurrent transactions"
+
+Decision = Sequence[IdRecord] | Refusal
+"""The records to write, which are none if the request is a retry, or why it is refused."""
+
+
+class Holder(Struct, frozen=True):
+    """A transactional id, with the producer id and epoch that a request names."""
+
+    transactional_id: str
+    producer: int = -1
+    epoch: int = -1
+
+
+def init_producer(
+    row: TransactionalId | None, who: Holder, *, timeout_ms: int, new_producer: int, log_id: str
+) -> Decision:
+    """Decide InitProducerId. The response is the producer id and epoch in the row afterwards.
+
+    Args:
+        new_producer: an unused producer id, in case one is needed.
+        log_id: the id of the coordinator's log.
+    """
+    named = (who.producer, who.epoch) if who.producer >= 0 else NO_PRODUCER
+    if row is None:
+        # Flink takes epoch 0 to mean that the id was never used.
+        producer, epoch = new_producer, 0
+    elif named not in (NO_PRODUCER, (row.producer, row.epoch), row.replaces):
+        return _fenced(row, who)
+    elif row.phase is Phase.ENDING:
+        return concurrent(who)
+    elif named != NO_PRODUCER and named == row.replaces:
+        return ()
+    elif row.epoch >= LAST_EPOCH or row.log_id != log_id:
+        producer, epoch = new_producer, 1
+    else:
+        producer, epoch = row.producer, row.epoch + 1
+    record = TxnEpoch(
+        transactional_id=who.transactional_id,
+        producer=producer,
+        epoch=epoch,
+        timeout_ms=timeout_ms,
+        log_id=log_id,
+        replaces=named,
+    )
+    return (record,)
+
+
+def add_participants(
+    row: TransactionalId | None, who: Holder, participants: Sequence[Participant], *, log_id: str
+) -> Decision:
+    """Decide AddPartitionsToTxn or AddOffsetsToTxn."""
+    if row is None:
+        return _unknown(who)
+    if refusal := _not_holder(row, who):
+        return refusal
+    if row.phase is Phase.ENDING:
+        return concurrent(who)
+    if row.phase is not Phase.OPEN and (row.log_id != log_id or row.epoch > LAST_EPOCH):
+        return _unknown(who)
+    known = set(row.participants)
+    return _additions(who, [one for one in dict.fromkeys(participants) if one not in known])
+
+
+def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool) -> Decision:
+    """Decide EndTxn. A repeat succeeds, and one that contradicts the outcome is refused."""
+    if row is None:
+        # Flink logs this error and continues, whereas the other one would restart its job forever.
+        return _bad_state(who, "is not known") if is_commit else _unknown(who)
+    if refusal := _not_holder(row, who):
+        return refusal
+    if row.phase is Phase.OPEN:
+        return (TxnDecision(transactional_id=who.transactional_id, is_commit=is_commit),)
+    if row.phase is Phase.EMPTY or row.opened_by != (who.producer, who.epoch):
+        return _bad_state(who, "has no open transaction")
+    if row.is_commit != is_commit:
+        return _bad_state(who, f"has already {'committed' if row.is_commit else 'aborted'}")
+    return ()
+
+
+def verify_write(
+    row: TransactionalId | None, who: Holder, participants: Sequence[Participant]
+) -> Decision:
+    """Decide whether participants may accept writes under the number in the row [C69].
+
+    Clients add partitions by name. If a topic was deleted and created again, the row may have the
+    old channel of that name, and the new one is then added here.
+    """
+    if row is None:
+        return _unknown(who)
+    if refusal := _not_holder(row, who):
+        return refusal
+    if row.phase is not Phase.OPEN:
+        return _bad_state(who, "has no open transaction")
+    missing = set(participants).difference(row.participants)
+    if not missing:
+        return ()
+    channels = {one.name for one in row.participants if one.vcid}
+    new = [one for one in dict.fromkeys(participants) if one in missing]
+    for one in new:
+        if not one.vcid or one.name not in channels:
+            return _bad_state(who, f"has not added {one.name!r} to its transaction")
+    return _additions(who, new)
+
+
+def abort_and_fence(transactional_id: str, row: TransactionalId | None) -> Sequence[IdRecord]:
+    """Return the record that aborts the open transaction against its producer's will [C68]."""
+    if row is None or row.phase is not Phase.OPEN:
+        return ()
+    record = TxnEpoch(
+        transactional_id=transactional_id,
+        producer=row.producer,
+        epoch=row.epoch + 1,
+        timeout_ms=row.timeout_ms,
+        log_id=row.log_id,
+    )
+    return (record,)
+
+
+def is_overdue(row: TransactionalId, now_us: int) -> bool:
+    """Return whether the id's transaction has been open for longer than its timeout."""
+    return row.phase is Phase.OPEN and now_us - row.number > row.timeout_ms * 1000
+
+
+def is_unfinished(row: TransactionalId | None, producer: int, number: int) -> bool:
+    """Return whether a transaction is open or awaits its markers [C75]."""
+    return (
+        row is not None
+        and row.is_unfinished
+        and (row.opened_by[0], row.number) == (producer, number)
+    )
+
+
+def expired_ids(
+    rows: Mapping[str, TransactionalId], now_us: int, ids_max: int = IDS_MAX
+) -> Iterator[str]:
+    """Yield the ids to forget, given the rows with the longest idle first."""
+    surplus = len(rows) - ids_max
+    for transactional_id, row in rows.items():
+        if surplus <= 0 and now_us - row.tick < KEPT_US:
+            return
+        if not row.is_unfinished:
+            surplus -= 1
+            yield transactional_id
+
+
+def is_abandoned(newest: tuple[int, int, int] | None, who: Holder, connection: int) -> bool:
+    """Return whether a request came on a connection that its producer has left [C73].
+
+    Args:
+        newest: the producer id, epoch and connection of the id's last accepted request.
+        connection: grows with each connection that the server accepts.
+    """
+    return newest is not None and newest[:2] == (who.producer, who.epoch) and connection < newest[2]
+
+
+def concurrent(who: Holder) -> Refusal:
+    """Return the refusal for a request that must wait for the markers of the last transaction."""
+    text = f"the last transaction of {who.transactional_id!r} is still being ended; try again"
+    return Refusal(kind=ErrorCode.LATER, message=text, reason=CONCURRENT)
+
+
+def _additions(who: Holder, new: Sequence[Participant]) -> Sequence[IdRecord]:
+    """Return records that add the participants and each fit into a stream column."""
+    parts: list[list[Participant]] = []
+    room = 0
+    for one in new:
+        size = PARTICIPANT_BYTES + len(f"{one.pchannel}{one.name}".encode())
+        if size > room:
+            parts.append([])
+            room = RECORD_ROOM_BYTES
+        parts[-1].append(one)
+        room -= size
+    return [TxnAdd(transactional_id=who.transactional_id, participants=tuple(p)) for p in parts]
+
+
+def _not_holder(row: TransactionalId, who: Holder) -> Refusal | None:
+    if who.producer != row.producer:
+        return _unknown(who)
+    return None if who.epoch == row.epoch else _fenced(row, who)
+
+
+def _fenced(row: TransactionalId, who: Holder) -> Refusal:
+    text = (
+        f"transactional id {who.transactional_id!r} is at epoch {row.epoch}, not {who.epoch}: "
+        "another producer uses this id, or the transaction timed out or was aborted by an operator"
+    )
+    return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
+
+
+def _unknown(who: Holder) -> Refusal:
+    text = (
+        f"transactional id {who.transactional_id!r} does not belong to producer {who.producer}: "
+        "the id has expired, or the store was restored; initialize the producer again"
+    )
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=UNKNOWN_PRODUCER)
+
+
+def _bad_state(who: Holder, what: str) -> Refusal:
+    text = f"transactional id {who.transactional_id!r} {what}"
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=BAD_STATE)
