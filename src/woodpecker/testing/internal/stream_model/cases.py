@@ -10,5 +10,6 @@ from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
+from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
 
-PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, RECORDS, COMPACTED)
+PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, RECORDS, COMPACTED, TRANSACTIONS)
