@@ -26,6 +26,7 @@ from woodpecker.streaming.codec.column import (
     entry_headers,
     split_headers,
 )
+from woodpecker.streaming.core import txn_records as txn
 from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
@@ -48,6 +49,7 @@ from woodpecker.streaming.core.batch_meta import (
     TableLimits,
     Term,
     Trim,
+    TxnRecords,
 )
 from woodpecker.streaming.core.fold import Fold, Vchannel
 from woodpecker.streaming.core.groups import Committed, Generation, Member
@@ -77,12 +79,22 @@ BODIES: list[Body] = [
     Forget(group="g", vcids=(7, 8)),
     SetPolicy(policy=Policy(compact=True, retention_bytes=9)),
     ChangeArchives(extensions=(Extension(1, 2, 3, 4, 3),)),
+    txn.TxnEpoch(transactional_id="t", producer=7, epoch=1, timeout_ms=9, log_id="l"),
+    txn.TxnAdd(transactional_id="t", participants=(txn.Participant("p0", "a", 1),)),
+    txn.TxnDecision(transactional_id="t", is_commit=True),
+    txn.TxnComplete(transactional_id="t"),
+    txn.TxnForget(transactional_id="t"),
+    txn.TxnOffsets(group="g", transactional_id="t", producer=7, epoch=1, number=5,
+                   offsets=(txn.PendingOffset(7, 1, 3),)),
+    txn.GroupMarker(group="g", producer=7, number=5, is_commit=False),
 ]  # fmt: skip
 COUNTED: list[Body] = [
     BODIES[0],
     Broadcast(id=5, floor=3),
     Broadcast(id=5, floor=3, size_bytes=60_000),
     Records(count=5, size_bytes=100, newest_ms=99, producer=1 << 62, epoch=0, sequence=7),
+    TxnRecords(count=5, size_bytes=9, newest_ms=9, producer=7, number=5, transactional_id="t"),
+    txn.Marker(producer=7, number=5, is_commit=True),
 ]
 COLUMNS = [
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body) for body in BODIES),
@@ -111,7 +123,7 @@ def test_a_column_comes_back_and_torn_or_flipped_ones_do_no_harm(column: StreamC
 
 
 def test_every_kind_of_body_is_tried() -> None:
-    assert {type(column.body) for column in COLUMNS} == set(Body.__args__)
+    assert {type(column.body) for column in COLUMNS} == {*Body.__args__, TxnRecords}
 
 
 @given(
