@@ -56,14 +56,14 @@ class IdlePartitions:
         self._watched: dict[tuple[str, int], Watched] = {}
         self._responses: dict[str, dict[bytes, bytes]] = {}  # by topic and encoded request
         self._revisions: dict[PartitionLog, object] = {}
-        self._version = -1
+        self._form: object = None
         self._is_closed = False
 
-    def revalidate(self, version: int) -> None:
-        """Forget everything if a log has changed, or if the client uses another Fetch version."""
-        revisions = self._revisions.items()
-        if version != self._version or any(log.revision() != known for log, known in revisions):
-            self._version = version
+    def revalidate(self, version: int, isolation_level: int) -> None:
+        """Forget everything if a log, the version of Fetch or the isolation level has changed."""
+        form, revisions = (version, isolation_level), self._revisions.items()
+        if form != self._form or any(log.revision() != known for log, known in revisions):
+            self._form = form
             self._clear()
 
     def responses(self, topic: str) -> Mapping[bytes, bytes]:

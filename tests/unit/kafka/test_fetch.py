@@ -106,9 +106,9 @@ def reads(monkeypatch):
     """The vcids of the partitions that were read."""
     found, real = [], LedPartition.fetch
 
-    def counted(self, *arguments):
+    def counted(self, *arguments, **options):
         found.append(self.vcid)
-        return real(self, *arguments)
+        return real(self, *arguments, **options)
 
     monkeypatch.setattr(LedPartition, "fetch", counted)
     return found

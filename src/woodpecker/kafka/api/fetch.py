@@ -12,7 +12,7 @@ from itertools import compress, count
 from operator import not_
 from typing import cast
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.api.login import check
@@ -20,7 +20,7 @@ from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import Watched
-from woodpecker.kafka.ports import Fetched, Refused
+from woodpecker.kafka.ports import READ_COMMITTED, Fetched, Refused
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -125,6 +125,8 @@ class _FetchPoll:
         self._context = context
         self._cache = context.session.idle_partitions
         self._version = context.session.version
+        self._isolation_level = request.isolation_level
+        self._is_committed = request.isolation_level == READ_COMMITTED
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._min_bytes = min(request.min_bytes, self._max_bytes)
         now = context.runtime.monotonic_ms()
@@ -138,7 +140,7 @@ class _FetchPoll:
         self._context.session.pace.begin_fetch()
         while True:
             cache.changed.clear()
-            cache.revalidate(self._version)
+            cache.revalidate(self._version, self._isolation_level)
             for topic in topics:
                 await self._update(topic)
             left_ms = self._deadline - self._context.runtime.monotonic_ms()
@@ -176,7 +178,7 @@ class _FetchPoll:
             asked = topic.rows[position]
             watched = self._cache.watched(topic.name, asked.partition)
             # The client has moved past the batches that it got, and nothing has come since.
-            if watched is not None and _is_at_end(asked, watched):
+            if watched is not None and self._is_idle(asked, watched):
                 self._remember(topic, position, watched)
                 continue
             try:
@@ -196,9 +198,13 @@ class _FetchPoll:
         watched = self._cache.watch(topic.name, index, partition)
         left_ms = max(self._deadline - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
         most = min(asked.partition_max_bytes, room)
-        found = await partition.fetch(asked.fetch_offset, most, int(left_ms), context.session.pace)
-        watched.at_end = Fetched(batches=(), start=found.start, end=found.end)
-        if asked.fetch_offset == found.end:
+        offset, pace = asked.fetch_offset, context.session.pace
+        found = await partition.fetch(
+            offset, most, int(left_ms), pace, committed=self._is_committed
+        )
+        watched.at_end = structs.replace(found, batches=())
+        end = self._visible_end(found)
+        if offset >= end:
             self._remember(topic, position, watched)
             return
         size = sum([len(batch.data) for batch in found.batches])
@@ -206,8 +212,20 @@ class _FetchPoll:
             # Only the first batch of a response may exceed the size limit.
             found, size = watched.at_end, 0
         self._size += size
-        self._is_due = self._is_due or _has_more(found)
+        self._is_due = self._is_due or _has_more(found, end)
         topic.reads[position] = _Read(self._encoded(index, found), size, watched)
+
+    def _visible_end(self, found: Fetched) -> int:
+        return found.stable if self._is_committed else found.end
+
+    def _is_idle(self, asked: FetchPartition, watched: Watched) -> bool:
+        """Return whether an unchanged partition has nothing for this request."""
+        known = watched.at_end
+        return (
+            known is not None
+            and self._visible_end(known) <= asked.fetch_offset <= known.end
+            and asked.current_leader_epoch in (-1, watched.leader_epoch)
+        )
 
     def _remember(self, topic: _Topic, position: int, watched: Watched) -> None:
         assert watched.at_end is not None
@@ -229,27 +247,19 @@ class _FetchPoll:
         response = FetchPartitionResponse(
             partition_index=index,
             high_watermark=found.end,
-            last_stable_offset=found.end,
+            last_stable_offset=found.stable,
             log_start_offset=found.start,
             records=records,
         )
         return encode(response, self._version)
 
 
-def _is_at_end(asked: FetchPartition, watched: Watched) -> bool:
-    return (
-        watched.at_end is not None
-        and asked.fetch_offset == watched.at_end.end
-        and asked.current_leader_epoch in (-1, watched.leader_epoch)
-    )
-
-
-def _has_more(found: Fetched) -> bool:
-    """Return whether a partition that is not at its end has a backlog, so waiting is useless."""
+def _has_more(found: Fetched, end: int) -> bool:
+    """Return whether a partition that is not at ``end`` has a backlog, so waiting is useless."""
     if not found.batches:
         return True
     last = found.batches[-1]
-    return last.base_offset + last.count < found.end
+    return last.base_offset + last.count < end
 
 
 def _check_epoch(asked: FetchPartition, leader_epoch: int) -> None:

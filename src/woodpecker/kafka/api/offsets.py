@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.kafka.api.login import note, open_partition
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import READ_COMMITTED, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     DeleteRecordsPartitionResponse,
@@ -28,10 +28,12 @@ LATEST, EARLIEST = -1, -2
 
 async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
     """Return each partition's latest offset, earliest offset, or first offset from a given time."""
-    topics = []
+    topics, committed = [], request.isolation_level == READ_COMMITTED
     for topic in request.topics:
         partitions = [
-            await _offset(context, topic.name, one.partition_index, one.timestamp)
+            await _offset(
+                context, topic.name, one.partition_index, one.timestamp, committed=committed
+            )
             for one in topic.partitions
         ]
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
@@ -39,19 +41,19 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
 
 
 async def _offset(
-    context: RequestContext, topic: str, index: int, time_ms: int
+    context: RequestContext, topic: str, index: int, time_ms: int, *, committed: bool
 ) -> ListOffsetsPartitionResponse:
     answer = ListOffsetsPartitionResponse(partition_index=index)
     try:
         partition = await open_partition(context, Right.READ, topic, index)
         answer.leader_epoch = partition.leader_epoch
         if time_ms == LATEST:
-            answer.offset = await partition.end_offset()
+            answer.offset = await partition.end_offset(committed=committed)
         elif time_ms == EARLIEST:
             answer.offset = await partition.start_offset()
         elif time_ms < 0:
             answer.error_code = Error.UNSUPPORTED_VERSION
-        elif (found := await partition.find_time(time_ms)) is not None:
+        elif (found := await partition.find_time(time_ms, committed=committed)) is not None:
             answer.offset, answer.timestamp = found.offset, found.time_ms
             answer.leader_epoch = found.leader_epoch
     except Refused as error:

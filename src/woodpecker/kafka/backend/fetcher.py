@@ -11,15 +11,17 @@ end of a partition, and would otherwise wait forever.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
 from woodpecker.codec.kafka_markers import commit_marker
-from woodpecker.errors import Corrupt
+from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import View
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
+from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -30,10 +32,15 @@ from woodpecker.streaming.node.read.outgoing_batches import whole_of
 
 @dataclass(slots=True, kw_only=True)
 class Found:
-    """Collects the batches of one response. ``next`` is the first offset that is still missing."""
+    """Collects the batches of one response. ``next`` is the first offset that is still missing.
+
+    A consumer of committed messages gets no aborted batch, and nothing from ``end`` on.
+    """
 
     next: int
     max_bytes: int
+    end: int = sys.maxsize
+    is_committed: bool = False
     batches: list[StoredBatch] = field(default_factory=list)
     size_bytes: int = 0
     is_in_gap: bool = False  # whether offsets were skipped after the last batch
@@ -77,7 +84,7 @@ class BatchFetcher:
 
         Return False if ``found.next`` is older than those and needs ``from_log``.
         """
-        while found.next < self._view.end:
+        while found.next < self._view.end and found.next < found.end:
             slots, before = self._view.recent(found.next), found.next
             if slots is None:
                 return False
@@ -102,7 +109,7 @@ class BatchFetcher:
         Raises:
             OutOfRange: The log was trimmed. Other errors of the log pass through as well.
         """
-        leader, end = self._leader, self._view.end
+        leader, end = self._leader, min(self._view.end, found.end)
         reached = begin
         async for pieces, end_of_stretch in self._stretches(begin):
             reached = end_of_stretch
@@ -171,6 +178,11 @@ class BatchFetcher:
         column, body = meta.column, meta.column.body
         epoch = self._epoch_base + column.term
         count = delivered(body, meta.count)
+        if column.offset >= found.end:
+            return False
+        if found.is_committed and isinstance(body, TxnRecords) and self._is_aborted(meta):
+            found.skip_to(column.offset + count)
+            return True
         if isinstance(body, Records):
             data: bytes | memoryview = piece.messages.payloads[0]
         elif not isinstance(body, Data | Broadcast):
@@ -188,6 +200,14 @@ class BatchFetcher:
         return found.add(
             StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
         )
+
+    def _is_aborted(self, meta: BatchMeta) -> bool:
+        """Judge a batch below the last stable offset. Raises: OutOfRange: it was passed [C78]."""
+        visibility = self._leader.isolation.visibility(meta)
+        assert visibility is not Visibility.OPEN
+        if visibility is Visibility.PASSED:
+            raise OutOfRange(f"the batch at seq {meta.seq} has left the log")
+        return visibility is Visibility.ABORTED
 
 
 def _before(meta: BatchMeta) -> Place:

@@ -29,6 +29,7 @@ from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -108,8 +109,9 @@ class LedPartition:
         self._view.close()
 
     async def fetch(
-        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None
-    ) -> Fetched:
+        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
+        *, committed: bool = False,
+    ) -> Fetched:  # fmt: skip
         """Return batches, starting with the first at or after ``offset``. Raises: Refused."""
         self._check()
         try:
@@ -119,7 +121,9 @@ class LedPartition:
                 if not start <= offset <= self._view.end:
                     text = f"offset {offset} is not in {start} to {self._view.end}"
                     raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
-            found = Found(next=offset, max_bytes=max_bytes)
+            found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
+            if committed:
+                found.end = self._stable(start)
             if not await self._fetcher.at_tail(found) and not found.batches:
                 await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
             self._leader.counts.delivered(sum(batch.count for batch in found.batches))
@@ -132,7 +136,21 @@ class LedPartition:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
             raise refused_by(error) from error
-        return Fetched(batches=found.batches, start=start, end=self._view.end)
+        first_open = self._first_open(start)
+        return Fetched(
+            batches=found.batches, start=start, end=self._view.end, first_open=first_open
+        )
+
+    def _first_open(self, start: int) -> int | None:
+        """Return the last stable offset if a transaction is open, and None otherwise."""
+        oldest = self._leader.isolation.oldest_open(self.vcid)
+        if oldest is None:
+            return None
+        return last_stable(oldest.offset, start=start, end=self._view.end)
+
+    def _stable(self, start: int) -> int:
+        first_open = self._first_open(start)
+        return self._view.end if first_open is None else first_open
 
     async def _from_log(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
         place = await self._locator.of_offset(found.next)
@@ -148,16 +166,21 @@ class LedPartition:
         """Return the first retained offset. Raises: Refused."""
         return await self._as_leader(self._locator.start)
 
-    async def end_offset(self) -> int:
-        """Return the high watermark after a proof of ownership [C30]. Raises: Refused."""
+    async def end_offset(self, *, committed: bool = False) -> int:
+        """Return the high watermark or the last stable offset, after a proof of ownership [C30].
+
+        Raises: Refused.
+        """
         self._check()
         end = self._view.end
+        if committed and self._first_open(0) is not None:
+            end = self._stable(await self.start_offset())
         await self._prove()
         return end
 
-    async def find_time(self, time_ms: int) -> TimedOffset | None:
+    async def find_time(self, time_ms: int, *, committed: bool = False) -> TimedOffset | None:
         """Return the first record with that create time or a later one. Raises: Refused."""
-        return await self._as_leader(lambda: self._find_time(time_ms))
+        return await self._as_leader(lambda: self._find_time(time_ms, committed=committed))
 
     async def delete_records(self, before: int) -> int:
         """Hide the records below ``before`` and return the new log start. Raises: Refused."""
@@ -175,9 +198,10 @@ class LedPartition:
         except WoodpeckerError as error:
             raise refused_by(error) from error
 
-    async def _find_time(self, time_ms: int) -> TimedOffset | None:
-        end = self._view.end
-        found = Found(next=await self._locator.start(), max_bytes=1)
+    async def _find_time(self, time_ms: int, *, committed: bool) -> TimedOffset | None:
+        start = await self._locator.start()
+        end = self._stable(start) if committed else self._view.end
+        found = Found(next=start, max_bytes=1, end=end, is_committed=committed)
         place = await self._locator.of_time(time_ms)
         while found.next < end:
             found.batches.clear()

@@ -98,6 +98,13 @@ class Fold:
         """The vcids of all channels that were ever deleted."""
         return self.vchannels.deleted
 
+    def passed(self, vcid: int) -> int:
+        """Return the seq below which the log's batches of a channel are archived or dropped [C78]."""
+        channel = self.vchannels.get(vcid)
+        if channel is None:
+            return self.next_seq
+        return max(channel.trim_before, self.archives.of(vcid).end_seq)
+
     def apply(self, meta: BatchMeta) -> None:
         """Apply the next batch of the log.
 
@@ -220,6 +227,7 @@ class Fold:
         self._drop_below_start(vcid, tick)
 
     def _drop_below_start(self, vcid: int, tick: int) -> None:
+        self.aborted_txns.forget(vcid, self.passed(vcid))
         if vcid in self.archives:
             seq, offset = self.vchannels[vcid].trim_before, self.offsets[vcid].start
             self.archive_objects.drop_slices(self.archives.drop_below(vcid, seq, offset), tick)

@@ -24,6 +24,7 @@ from woodpecker.streaming.core.batch_meta import (
     Close,
     Data,
     Limit,
+    Records,
     TableLimits,
     Term,
 )
@@ -37,6 +38,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -137,6 +139,7 @@ class PchannelLeader:
         self.runs = Runs(log, runtime, context.budget)
         self.archive = ArchiveStore(log, self.sequencer, runtime, settings, start)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
+        self.isolation = Isolation(fold)
         self.listeners = TailListeners()
         self.rate = RateState()
         self.counts = Counts(context.observer, name, self.runtime)
@@ -449,6 +452,8 @@ class PchannelLeader:
                 self.counts.add(Counter.STREAM_TXN_ABORTED, reason="producer")
         elif isinstance(body, AbortTxn):
             self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
+        elif type(body) is not Records:
+            self.isolation.acknowledged(piece.meta)
         self.listeners.show(self.tail.append(piece))
 
     def _settled(self) -> None:

@@ -9,6 +9,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Sequencer
@@ -25,6 +26,7 @@ class Serving(Protocol):
     sequencer: Sequencer
     tail: Tail
     runs: Runs
+    isolation: Isolation
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

@@ -26,7 +26,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.starts import channel_of
+from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 
 
@@ -37,9 +37,12 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     """
     await channel_of(leader, request.vcid)
     position = leader.position
+    stable = await stable_position(leader, request.vcid)
     await leader.prove()
     read_bytes, own_bytes = leader.runs.used_bytes.get(request.vcid, (0, 0))
-    return requests.ReadPoint(position=position, read_bytes=read_bytes, own_bytes=own_bytes)
+    return requests.ReadPoint(
+        position=position, read_bytes=read_bytes, own_bytes=own_bytes, stable=stable
+    )
 
 
 async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done:

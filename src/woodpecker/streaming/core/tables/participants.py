@@ -20,6 +20,7 @@ from woodpecker.streaming.core.batch_meta import (
     TxnRecords,
 )
 from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.isolation import may_forget_abort
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.txn_records import PendingOffset, Target, TxnOffsets
 
@@ -130,7 +131,7 @@ class AbortedTxnTable(Table[_AbortedKey, AbortedTxn]):
     def forget(self, vcid: int, before_seq: int) -> None:
         """Remove a channel's transactions whose markers lie below ``before_seq``."""
         keys = self._by_channel().get(vcid)
-        while keys and self[keys[0]].marker_seq < before_seq:
+        while keys and may_forget_abort(self[keys[0]].marker_seq, passed=before_seq):
             del self[keys.popleft()]
         if keys is not None and not keys:
             del self._index[vcid]

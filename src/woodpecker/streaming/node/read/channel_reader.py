@@ -54,11 +54,17 @@ class ChannelReader:
         self._serving = serving
         self._vcid = vcid
         self._newest: BatchMeta | None = None
+        self._passed_tick = -1
 
     @property
     def last_tick(self) -> int:
         """The last tick of the newest batch that was fed or passed in the tail buffer, or -1."""
-        return -1 if self._newest is None else self._newest.last_tick
+        return max(self._passed_tick, -1 if self._newest is None else self._newest.last_tick)
+
+    def pass_to(self, seq: int, tick: int) -> None:
+        """Move on to ``seq``, below which nothing is left to deliver. ``tick`` precedes it."""
+        self.assembly.pass_over(seq)
+        self._passed_tick = tick
 
     def attach(self) -> bool:
         """Attach to the tail buffer, or return False if it does not reach back far enough [C18]."""

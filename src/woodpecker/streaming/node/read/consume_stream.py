@@ -16,7 +16,7 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.consumer import Consumer
-from woodpecker.streaming.node.read.starts import begin_of, channel_of
+from woodpecker.streaming.node.read.starts import begin_of
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.ports import Stream
 
@@ -192,8 +192,7 @@ class Consumption:
     async def _begin(self, place: _Place) -> None:
         wish, leader = place.wish, self._leader
         try:
-            channel = await channel_of(leader, wish.vcid)
-            begin = await begin_of(leader, channel, wish.start)
+            begin = await begin_of(leader, wish.vcid, wish.start)
             if wish.stop.form is EndForm.TAIL:
                 # A replaced leader's tail would end the consumer too early.
                 await leader.prove()

@@ -7,6 +7,9 @@ consumer can attach again. A slow consumer never delays producers or other consu
 
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
 other channels [C31]. Otherwise a client that resumes from there would miss messages.
+
+[C79] A consumer pauses before a batch of an open Kafka transaction, as if it had run out of credit,
+and skips aborted batches. The node does this, so that clients of every version are correct.
 """
 
 from __future__ import annotations
@@ -18,7 +21,10 @@ from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
+from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.assembly import Delivery
+from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
+from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import EndForm, Position, Stop
@@ -31,12 +37,13 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     outgoing_of,
     passes,
 )
-from woodpecker.streaming.node.read.starts import Begin
+from woodpecker.streaming.node.read.starts import Begin, out_of_range
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
 
 # A consumer pauses reading the log while this much is waiting in its stream's outbox.
 OUTBOX_BYTES = 1 << 20
+_DECIDED = (Visibility.COMMITTED, Visibility.ABORTED)
 
 
 class Consumer:
@@ -75,6 +82,8 @@ class Consumer:
         self._reader = ChannelReader(serving, wish.vcid, begin.read_from, begin.position)
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
+        # The batch of an open transaction before which the consumer has paused.
+        self._paused_at: BatchMeta | None = None
         # True while the batches of a large transaction are being read again.
         self._is_completing = False
         self._task: asyncio.Task[None] | None = None
@@ -92,9 +101,10 @@ class Consumer:
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Send a slot that was just acknowledged, or fall behind. This is the hot path."""
         if not self._reader.is_at_tail:
-            return
-        if self._held is None and self._has_credit:
-            self._take_slot(slot)
+            if self._paused_at is not None and not self._is_open(self._paused_at):
+                self._paused_at = None
+                self._resume()
+        elif self._held is None and self._has_credit and self._take_slot(slot):
             if not self.is_ended and self._held is not None:
                 self._reader.resume_at(slot.number + 1, self._serving.sequencer.acked)
         else:
@@ -104,6 +114,9 @@ class Consumer:
     def add_credit(self, size_bytes: int) -> None:
         """Accept more credit from the client and continue sending."""
         self._credit = min(self._credit + size_bytes, self._most_credit)
+        self._resume()
+
+    def _resume(self) -> None:
         if self._task is not None:
             self._wake.set()
         elif not self._reader.is_at_tail:
@@ -167,9 +180,8 @@ class Consumer:
         if self.is_ended or self._task is not None or reader.is_at_tail or not self._send_held():
             return
         for slot in reader.from_tail():
-            if not self._has_credit:
+            if not self._has_credit or not self._take_slot(slot):
                 return
-            self._take_slot(slot)
             if self.is_ended or self._task is not None:
                 return
             if self._held is not None:
@@ -183,12 +195,55 @@ class Consumer:
             self._is_turn_scheduled = True
             asyncio.get_running_loop().call_soon(self._turn)
 
-    def _take_slot(self, slot: Slot[LogBatch | Ephemeral]) -> None:
+    def _take_slot(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
+        """Take in a slot, or return False if the consumer cannot pass it in the tail buffer now."""
         content = slot.content
         if isinstance(content, Ephemeral):
             self._take_ephemeral(content)
         elif content is not None:
-            self._take(content)
+            if not isinstance(content.meta.column.body, TxnRecords):
+                self._take(content)
+                return True
+            visibility = self._judge(content.meta)
+            if visibility is Visibility.COMMITTED:
+                self._take(content)
+            elif visibility is Visibility.PASSED and not self.is_ended:
+                self._read_log(None)
+            return visibility in _DECIDED
+        return True
+
+    # --- Kafka's transactions ---
+
+    def _is_open(self, meta: BatchMeta) -> bool:
+        return self._serving.isolation.visibility(meta) is Visibility.OPEN
+
+    def _judge(self, meta: BatchMeta) -> Visibility:
+        """Return what to do with the next batch, and do it unless the batch is committed [C79]."""
+        visibility = self._serving.isolation.visibility(meta)
+        if visibility is Visibility.COMMITTED:
+            return visibility
+        reader = self._reader
+        if meta.seq < reader.assembly.next.seq:
+            # It lies before the start, so its outcome does not matter.
+            visibility = Visibility.ABORTED
+        if visibility is Visibility.ABORTED:
+            reader.pass_to(meta.end, meta.last_tick)
+        else:
+            reader.pass_to(meta.seq, meta.tick - 1)
+        self._after_taking()
+        if visibility is Visibility.OPEN:
+            self._paused_at = meta
+        elif visibility is Visibility.PASSED:
+            self._refuse_if_gone(meta.seq)
+        return visibility
+
+    def _refuse_if_gone(self, seq: int) -> None:
+        """End the consumer if the batch at ``seq`` was not archived, but deleted or trimmed."""
+        channel = self._serving.sequencer.fold.vchannels.get(self.vcid)
+        if channel is None:
+            self.refuse(gone(self.vcid))
+        elif seq < channel.trim_before:
+            self.refuse(out_of_range(channel, seq, channel.trim_before))
 
     # --- sending ---
 
@@ -291,7 +346,7 @@ class Consumer:
                 await self._outbox.wait_below(OUTBOX_BYTES)
                 for batch in await self._reader.from_log():
                     if not await self._take_read(batch):
-                        return
+                        break
                 self._after_taking()
         except OutOfRange as error:
             self.refuse(self._serving.trimmed(self._reader.assembly.next_seq, error))
@@ -305,11 +360,17 @@ class Consumer:
         self._turn()
 
     async def _take_read(self, batch: LogBatch) -> bool:
-        """Send a batch from the log once there is credit. Return False if the consumer ended."""
-        while not self._has_credit and not self.is_ended:
+        """Send a batch from the log once there is credit and its transaction has ended.
+
+        Return False if the consumer ended or must look for the batch again.
+        """
+        visibility = Visibility.OPEN
+        while not self.is_ended and (
+            not self._has_credit or (visibility := self._judge(batch.meta)) is Visibility.OPEN
+        ):
             await self._wait()
-        if self.is_ended:
-            return False
+        if self.is_ended or visibility is not Visibility.COMMITTED:
+            return not self.is_ended and visibility is Visibility.ABORTED
         delivery = self._reader.feed(batch)
         if delivery is not None:
             await self._complete(delivery)
@@ -325,7 +386,8 @@ class Consumer:
 
     async def _wait(self) -> None:
         self._wake.clear()
-        await self._wake.wait()
+        if not self.is_ended:
+            await self._wake.wait()
 
     async def _complete(self, delivery: Delivery[LogBatch]) -> None:
         """Read the missing batches of a delivery and send it. Progress waits meanwhile [C31]."""

@@ -12,7 +12,6 @@ from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
-from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
@@ -26,7 +25,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
 
     Raises: Refused, WoodpeckerError.
     """
-    channel = await channel_of(serving, request.vcid)
+    await channel_of(serving, request.vcid)
     name = _name(request.vcid, request.cursor)
     if not request.attach:
         return _state(request, _record_of(await _find(serving.log, request)))
@@ -35,12 +34,12 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
         try:
             cursor = await serving.log.cursor(name, create=False)
         except NotFound:
-            start = start or await _start_of(serving, channel, request)
+            start = start or await _start_of(serving, request)
             cursor = await serving.log.cursor(name, start=start.low)
         found = _record_of(cursor) if cursor.data else None
         # A cursor without data was created by a request that failed before it wrote the record.
         if found is None and start is None:
-            start = await _start_of(serving, channel, request)
+            start = await _start_of(serving, request)
         wanted = attached(
             found,
             start=start or Position(0),  # ignored if the record exists
@@ -105,8 +104,8 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     return requests.Done()
 
 
-async def _start_of(serving: Serving, channel: Vchannel, request: requests.OpenCursor) -> Position:
-    return (await begin_of(serving, channel, request.start)).position
+async def _start_of(serving: Serving, request: requests.OpenCursor) -> Position:
+    return (await begin_of(serving, request.vcid, request.start)).position
 
 
 _Named = requests.OpenCursor | requests.CommitCursor | requests.DeleteCursor

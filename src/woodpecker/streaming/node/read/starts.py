@@ -50,16 +50,17 @@ async def channel_of(place: Serving, vcid: int) -> Vchannel:
     return channel
 
 
-async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
-    """Resolve ``start`` into the place where a consumer of ``channel`` begins.
+async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
+    """Resolve ``start`` into the place where a consumer of the channel begins.
 
-    Raises: Refused: OUT_OF_RANGE; MOVED if the position comes from a newer term; UNAVAILABLE and
-        others.
+    Raises: Refused: OUT_OF_RANGE; MOVED if the position comes from a newer term; GONE, UNAVAILABLE
+        and others.
     """
+    channel = await channel_of(place, vcid)
     if start.term > place.term:
         raise Refused(moved(f"that position is of term {start.term}, this owner of {place.term}"))
     earliest = max(place.earliest, channel.trim_before, channel.seq)
-    position = await _position_of(place, channel, start, earliest)
+    position = await _position_of(place, vcid, start, earliest)
     acked = place.sequencer.acked
     if position.seq > acked:
         # A replaced leader must not report that a seq is beyond the tail.
@@ -79,7 +80,7 @@ async def begin_of(place: Serving, channel: Vchannel, start: Start) -> Begin:
         except Refused:
             # If the log was trimmed in the meantime, search again.
             if start.form in _BY_SEARCH and place.earliest > earliest:
-                return await begin_of(place, channel, start)
+                return await begin_of(place, vcid, start)
             raise
         earliest = max(earliest, place.earliest)
         is_cut = max(low, channel.seq) < place.earliest and position.seq != earliest
@@ -97,12 +98,14 @@ def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
     return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
 
 
-async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest: int) -> Position:
+async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -> Position:
+    channel = await channel_of(place, vcid)
     match start.form:
         case StartForm.EARLIEST:
             return Position(max(earliest, await kept_from(place, channel)))
         case StartForm.LATEST:
             tail = Position(place.sequencer.acked, low=place.sequencer.low)
+            tail = await stable_position(place, vcid) or tail
             # A replaced leader's tail lies before what its successor has acknowledged [C30].
             await place.prove()
             return tail
@@ -117,6 +120,19 @@ async def _position_of(place: Serving, channel: Vchannel, start: Start, earliest
             if seq == acked:
                 await place.prove()
             return Position(max(seq, earliest))
+
+
+async def stable_position(place: Serving, vcid: int) -> Position | None:
+    """Return the position before which consumers pause, or None if no transaction is open [C79]."""
+    oldest = place.isolation.oldest_open(vcid)
+    if oldest is None:
+        return None
+    earliest = max(place.earliest, (await channel_of(place, vcid)).trim_before)
+    if oldest.seq >= earliest:
+        return Position(oldest.seq, 0, oldest.tick - 1, oldest.low, place.term)
+    # The beginning of the transaction was trimmed.
+    seq = min(earliest, place.sequencer.acked)
+    return Position(seq, low=await _low_of(place, Position(seq), place.sequencer.acked))
 
 
 async def kept_from(place: Serving, channel: Vchannel) -> int:

@@ -1,0 +1,99 @@
+"""The messages of ListTransactions, DescribeTransactions and DescribeProducers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from woodpecker.kafka.wire.tables import Int16, Int32, Int64, Text, message, since
+
+
+@message
+class ListTransactionsRequest:
+    state_filters: Sequence[Text] = ()
+    producer_id_filters: Sequence[Int64] = ()
+    duration_filter: Int64 = since(1, default=-1)
+
+
+@message
+class ListedTransaction:
+    transactional_id: Text
+    producer_id: Int64
+    transaction_state: Text
+
+
+@message
+class ListTransactionsResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    unknown_state_filters: Sequence[Text] = ()
+    transaction_states: Sequence[ListedTransaction] = ()
+
+
+@message
+class DescribeTransactionsRequest:
+    transactional_ids: Sequence[Text]
+
+
+@message
+class TransactionTopic:
+    topic: Text
+    partitions: Sequence[Int32]
+
+
+@message
+class DescribedTransaction:
+    error_code: Int16 = 0
+    transactional_id: Text
+    transaction_state: Text = ""
+    transaction_timeout_ms: Int32 = 0
+    transaction_start_time_ms: Int64 = -1
+    producer_id: Int64 = -1
+    producer_epoch: Int16 = -1
+    topics: Sequence[TransactionTopic] = ()
+
+
+@message
+class DescribeTransactionsResponse:
+    throttle_time_ms: Int32 = 0
+    transaction_states: Sequence[DescribedTransaction]
+
+
+@message
+class ProducersTopic:
+    name: Text
+    partition_indexes: Sequence[Int32]
+
+
+@message
+class DescribeProducersRequest:
+    topics: Sequence[ProducersTopic]
+
+
+@message
+class ActiveProducer:
+    producer_id: Int64
+    producer_epoch: Int32
+    last_sequence: Int32
+    last_timestamp: Int64
+    coordinator_epoch: Int32 = -1
+    current_txn_start_offset: Int64 = -1
+
+
+@message
+class ProducersPartitionResponse:
+    partition_index: Int32
+    error_code: Int16 = 0
+    error_message: Text | None = None
+    active_producers: Sequence[ActiveProducer] = ()
+
+
+@message
+class ProducersTopicResponse:
+    name: Text
+    partitions: Sequence[ProducersPartitionResponse]
+
+
+@message
+class DescribeProducersResponse:
+    throttle_time_ms: Int32 = 0
+    topics: Sequence[ProducersTopicResponse]
