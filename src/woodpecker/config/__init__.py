@@ -39,6 +39,7 @@ _OF_OTHERS = {  # read elsewhere: secrets (app/client.py), the test suite's swit
     "WOODPECKER_SECRET",
     "WOODPECKER_KEY",
     "WOODPECKER_NO_SKIPS",
+    "WOODPECKER_TEST_SETTINGS",
 }
 # Kubernetes sets these in every pod for a service named "woodpecker" or "woodpecker-...", as docker links did
 _OF_KUBERNETES = re.compile(

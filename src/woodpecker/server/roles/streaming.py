@@ -33,7 +33,11 @@ from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.kafka import KafkaRole, near
 from woodpecker.server.roles.kafka_brokers import withdraw
 from woodpecker.server.roles.streaming_pages import StreamCollector, pchannels_of, status_of
-from woodpecker.server.roles.streaming_settings import ProcessSettings, alone_with
+from woodpecker.server.roles.streaming_settings import (
+    ProcessSettings,
+    alone_with,
+    with_test_settings,
+)
 from woodpecker.server.roles.workers import WorkersRole
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.environment import Environment
@@ -159,6 +163,7 @@ class StreamingRole:
         settings, available = self._settings, available_bytes()
         WINDOWS.fit_to(available // settings.workers)
         stream = settings.stream or alone_with(settings.chosen, settings_for(await process.store()))
+        stream = with_test_settings(stream, os.environ)
         if settings.worker > 1:
             return stream  # Worker 1 has done the rest.
         stream = replace(stream, workers=settings.workers)

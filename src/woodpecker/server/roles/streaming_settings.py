@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from woodpecker.app.store.urls import as_url
@@ -20,6 +21,7 @@ from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 # Each worker has an interpreter of its own, and on a bucket it adds a busy log to the bill.
 AUTO_MOST_WORKERS, AUTO_WORKER_BYTES = 8, 512 << 20
+TEST_VARIABLE = "WOODPECKER_TEST_SETTINGS"
 # The fields of ``StreamSettings`` that a user can set.
 STREAM = (
     "pchannels",
@@ -158,6 +160,23 @@ def _checked(stream: StreamSettings) -> StreamSettings:
             "beat would end a session"
         )
     return stream
+
+
+def with_test_settings(stream: StreamSettings, environ: Mapping[str, str]) -> StreamSettings:
+    """Apply ``WOODPECKER_TEST_SETTINGS``, by which tests shorten intervals in real processes.
+
+    It has the form ``archive_interval_ms=200,archive_min_age_ms=0``.
+
+    Raises: InvalidRequest: an item does not name a field of ``StreamSettings`` and a number.
+    """
+    numbers = {one.name for one in fields(stream) if isinstance(getattr(DEFAULTS, one.name), int)}
+    changes: dict[str, Any] = {}
+    for item in filter(None, environ.get(TEST_VARIABLE, "").split(",")):
+        found = re.fullmatch(r"\s*(\w+)=([0-9]{1,18})\s*", item)
+        if found is None or found[1] not in numbers:
+            raise InvalidRequest(f"{TEST_VARIABLE}: {item!r} is not SETTING=NUMBER")
+        changes[found[1]] = int(found[2])
+    return replace(stream, **changes)
 
 
 def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSettings:

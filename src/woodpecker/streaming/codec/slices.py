@@ -11,7 +11,7 @@ slices, one after another.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
 import msgspec
@@ -200,6 +200,15 @@ def decode_index(data: Buffer, of: Slice, *, where: str = "slice") -> list[Block
         return _decode_index(view[5:])[1]
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: index of the slice: {error}", where=where) from error
+
+
+def stored_blocks(
+    data: memoryview, of: Slice, *, where: str = "slice"
+) -> Iterator[tuple[BlockInfo, memoryview]]:
+    """Cut a whole slice into its blocks, unchecked. Raises: the errors of ``decode_index``."""
+    for block in decode_index(data, of, where=where):
+        at = of.index_bytes + block.at
+        yield block, data[at : at + block.size_bytes]
 
 
 def check_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> None:

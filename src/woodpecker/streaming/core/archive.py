@@ -28,6 +28,7 @@ from woodpecker.streaming.core.archive_records import (
     Policy,
     Replacement,
 )
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
 
 PREFIX = "archive/"
@@ -49,6 +50,19 @@ def parse_name(name: str) -> tuple[int, int] | None:
     """Return the leader's tick and the token in a name, or None if it is not of the archive."""
     found = _NAME.fullmatch(name)
     return None if found is None else (int(found[1]), int(found[2], 16))
+
+
+def is_archived(fold: Fold) -> bool:
+    """Return whether a log's messages are copied into archives.
+
+    A log that has only ever had one channel is read and trimmed in place, unless its policy needs
+    slices. Once anything has been copied, the answer stays true.
+    """
+    if fold.features < ARCHIVE:
+        return False
+    if len(fold.vchannels) > 1 or fold.deleted or fold.archives:
+        return True
+    return any(one.compact or one.retention_bytes is not None for one in fold.policies.values())
 
 
 def log_low(fold: Fold, vcid: int) -> int:

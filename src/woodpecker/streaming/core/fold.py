@@ -230,7 +230,10 @@ class Fold:
         self.aborted_txns.forget(vcid, self.passed(vcid))
         if vcid in self.archives:
             seq, offset = self.vchannels[vcid].trim_before, self.offsets[vcid].start
-            self.archive_objects.drop_slices(self.archives.drop_below(vcid, seq, offset), tick)
+            if dropped := self.archives.drop_below(vcid, seq, offset):
+                self.archive_objects.drop_slices(dropped, tick)
+                # A native trim names no offset, and Kafka's start must follow it all the same.
+                self.offsets.cut(vcid, dropped[-1].end_offset)
 
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:
         """Apply changes that the rules of ``core/archive.py`` have admitted."""
@@ -246,6 +249,7 @@ class Fold:
     def _extend_archive(self, extension: Extension, tick: int) -> None:
         vcid = extension.vcid
         self.archives.extend(extension)
+        self.kept.trim(vcid, extension.end_seq)
         if extension.end_offset < self.offsets[vcid].next:
             self.uncopied[vcid] = max(extension.low, self.uncopied.get(vcid, 0))
         else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from woodpecker import Log, LogWriter
@@ -36,6 +36,7 @@ from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.isolation import Isolation
@@ -72,6 +73,7 @@ class NodeContext:
     incarnation: str
     authorizer: Authorizer
     quotas: Quotas
+    archive_budget: ArchiveBudget = field(default_factory=ArchiveBudget)
 
 
 class Connected(Protocol):

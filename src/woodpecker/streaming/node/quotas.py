@@ -12,8 +12,8 @@ from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import Quota, Rules, possible_topic, quotas_of
 from woodpecker.streaming.core.admission import Pressure
+from woodpecker.streaming.core.expiry import stored_bytes
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.kept import left, size_of
 from woodpecker.streaming.core.quotas import (
     NOTHING,
     SETTLED_MS,
@@ -169,13 +169,11 @@ class Quotas:
         rules = self._authorizer.rules
         found: Counter[str] = Counter()
         if rules is not None and any(quota.bytes_kept for quota in rules.quotas.values()):
-            for number, (vcid, marks) in enumerate(list(fold.kept.items()), 1):
+            for number, vcid in enumerate(fold.kept.keys() | fold.archives.keys(), 1):
                 channel = fold.vchannels.get(vcid)
                 if channel is None:
                     continue
-                age_s = channel.retention_age_s
-                since = -1 if age_s is None else clock_us - age_s * 1_000_000
-                size_bytes = size_of(left(marks, earliest, since))
+                size_bytes = stored_bytes(fold, vcid, earliest=earliest, now_us=clock_us)
                 for names, quota in self._quotas_of(rules, vcid, channel.name):
                     found[names] += size_bytes if quota.bytes_kept else 0
                 if number % CHANNELS_A_TURN == 0:

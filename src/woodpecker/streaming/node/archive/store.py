@@ -2,8 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import asyncio
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import contextmanager, suppress
+from operator import attrgetter
+from typing import TypeVar
 
 from msgspec import structs
 
@@ -11,6 +22,7 @@ from woodpecker import Log
 from woodpecker.codec.compression import NONE, Buffer
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.slices import (
     BlockInfo,
     Entry,
@@ -30,6 +42,10 @@ from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
 
 READ_BYTES = 4 << 20  # background work reads this much with one request
+READS_AT_ONCE = 4
+GAP_BYTES = 4 << 10  # slices that are this close are read with one request
+
+T = TypeVar("T")
 
 
 class NewObject:
@@ -66,6 +82,7 @@ class ArchiveStore:
     Attributes:
         leader_tick: the tick at which this leader began. The names of its objects carry it [C54].
         pending: the tokens of objects that a record may still name. They must not be deleted.
+        written: the objects that this leader has tried to write. Whoever deletes objects empties it.
         compression: the code of the compression for new blocks, which follows the log's option.
         written_bytes: the size of all objects that this leader has written.
     """
@@ -80,6 +97,7 @@ class ArchiveStore:
     ) -> None:
         self.leader_tick = leader_tick
         self.pending: set[int] = set()
+        self.written: list[ArchiveObject] = []
         self.compression = NONE
         self.written_bytes = 0
         self._name = log.name
@@ -129,6 +147,47 @@ class ArchiveStore:
         async for block, data in self.blocks(of):
             yield decode_block(data, block, where=self.where(of))
 
+    async def read_many(self, slices: Iterable[Slice]) -> dict[tuple[int, int], memoryview]:
+        """Read whole slices by their places, with one request for those that lie side by side.
+
+        Slices whose object is gone or too short are left out. Raises: Unavailable.
+        """
+        spans: list[list[Slice]] = []
+        for one in sorted(slices, key=attrgetter("place")):
+            last = spans[-1][-1] if spans else None
+            if last and last.token == one.token and one.at - last.at - last.size_bytes <= GAP_BYTES:
+                spans[-1].append(one)
+            else:
+                spans.append([one])
+        found: dict[tuple[int, int], memoryview] = {}
+
+        async def read_span(span: list[Slice]) -> None:
+            first, last = span[0], span[-1]
+            whole = structs.replace(first, size_bytes=last.at + last.size_bytes - first.at)
+            with suppress(NotFound, Corrupt):
+                data = memoryview(await self.read(whole))
+                for one in span:
+                    found[one.place] = data[one.at - first.at :][: one.size_bytes]
+
+        await self._several_at_once(read_span, spans)
+        return found
+
+    async def _several_at_once(
+        self, work: Callable[[T], Awaitable[None]], items: Iterable[T]
+    ) -> None:
+        waiting = iter(items)
+
+        async def take_turns() -> None:
+            for item in waiting:
+                await work(item)
+
+        name = f"reading the archive of {self._name}"
+        tasks = [self._runtime.spawn(take_turns(), name) for _ in range(READS_AT_ONCE)]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            await cancel_and_wait(*tasks)
+
     # --- writing ---
 
     def new_slice(self, vcid: int) -> SliceWriter:
@@ -156,13 +215,17 @@ class ArchiveStore:
         storage = await self._objects.current_storage()
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
         name = archive.name_of(stored)
+        self.written.append(stored)
         await self._objects.put(name, memoryview(data).toreadonly(), storage=storage)
         self.written_bytes += len(data)
-        for at in range(0, len(data), READ_BYTES):
+
+        async def read_back(at: int) -> None:
             back = await self._objects.read(name, start=at, length=READ_BYTES, storage=storage)
             if len(back) != min(READ_BYTES, len(data) - at) or not data.startswith(back, at):
                 where = f"log {self._name!r} object {name}"
                 raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
+
+        await self._several_at_once(read_back, range(0, len(data), READ_BYTES))
         new.stored = stored
 
     def extend(self, changes: Iterable[Extension], new: Iterable[NewObject]) -> list[Extension]:

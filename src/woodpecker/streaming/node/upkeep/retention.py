@@ -6,13 +6,13 @@ import logging
 
 from woodpecker import Cursor
 from woodpecker.errors import Conflict
-from woodpecker.streaming.codec.records import CHECKPOINTS, VCHANNELS
+from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, trim_point
-from woodpecker.streaming.core.topic_attributes import is_compact_only
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.read.starts import low_at, seq_at
+from woodpecker.streaming.node.upkeep.ages import AgeCheck
 
 EVERY_MS = 60_000.0
 
@@ -30,7 +30,7 @@ class Retention:
         self._leader = leader
         self._next_ms = leader.runtime.monotonic_ms() + EVERY_MS
         self._done_at = -1  # the end of the log when nothing was left to expire
-        self._may_expire: set[int] = set()  # vcids whose cleanup policy was checked
+        self._ages = AgeCheck(leader)
 
     def is_due(self) -> bool:
         """Return whether it is time to poll again and anything could be trimmed."""
@@ -84,18 +84,9 @@ class Retention:
 
     async def _ages_are_valid(self) -> bool:
         """Return False while a compacted topic has an age that must still be removed [C37]."""
-        records = self._leader.context.records
-        channels = dict(self._leader.sequencer.fold.vchannels)
-        self._may_expire.intersection_update(channels)
-        for vcid, channel in channels.items():
-            if channel.retention_age_s is None or vcid in self._may_expire:
-                continue
-            record = (await records.load(VCHANNELS.key(channel.name))).record
-            if record is not None and record.topic:
-                record = (await records.load(VCHANNELS.key(record.topic))).record
-            if record is not None and is_compact_only(record.attributes):
+        for vcid in list(self._leader.sequencer.fold.vchannels):
+            if not await self._ages.is_valid(vcid):
                 return False
-            self._may_expire.add(vcid)
         return True
 
     async def _trim(self, point: int) -> None:

@@ -14,6 +14,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core import rates
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
@@ -21,10 +22,12 @@ from woodpecker.streaming.node.upkeep.checkpoints import (
     write_checkpoint,
 )
 from woodpecker.streaming.node.upkeep.retention import Retention
-from woodpecker.streaming.node.write.pressure import loads_of
+from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_of
 
 LOOK_MS = 1000.0
 LAG_MS = 5 * 60_000.0  # cursor lag is measured rarely, because it reads every cursor from the store
+LARGE_CHECKPOINT_BYTES = 1 << 20
+LOG_PER_CHECKPOINT = 16  # between large checkpoints, the log grows by this many times their size
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -46,6 +49,7 @@ class Upkeep:
         self._idle_seq = 0 if replayed else leader.sequencer.fold.next_seq
         self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
+        self._checkpoint_bytes = 0  # the size of the newest checkpoint
         self._is_swept = False  # True while no obsolete checkpoints are known to remain
         self._changed_ms: float | None = None  # when unsaved changes were first noticed
         self._retention = Retention(leader)
@@ -55,9 +59,12 @@ class Upkeep:
         self._said = ""  # the last error logged by _save, so that it is not logged again
         spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
+        archiver = Archiver(leader)
         self._tasks = [
             spawn(self._guarded(leader.timers.run()), f"transaction timers of {leader.name}"),
             spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
+            spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
+            spawn(self._guarded(archiver.keep_tidying()), f"archive merges of {leader.name}"),
             spawn(self._watch(), f"end of {leader.name}"),
         ]
         if not leader.counts.is_silent:
@@ -95,6 +102,7 @@ class Upkeep:
             on_leftovers=self._sweep_again,
         )
         self._saved_seq, self._saved_bytes = fold.next_seq, written
+        self._checkpoint_bytes = record.checkpoints[0].size
         leader.counts.add(Counter.STREAM_CHECKPOINTS)
         return record
 
@@ -163,8 +171,12 @@ class Upkeep:
             return False
         if self._changed_ms is None:
             self._changed_ms = leader.runtime.monotonic_ms()
+        # A large archive makes checkpoints large, but waiting must not slow producers down.
+        paced_bytes = min(LOG_PER_CHECKPOINT * self._checkpoint_bytes, SOFT_UNSAVED_BYTES // 2)
+        if self._checkpoint_bytes < LARGE_CHECKPOINT_BYTES:
+            paced_bytes = 0
         return (
-            self.uncheckpointed_bytes >= settings.checkpoint_bytes
+            self.uncheckpointed_bytes >= max(settings.checkpoint_bytes, paced_bytes)
             or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
         )
 

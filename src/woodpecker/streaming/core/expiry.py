@@ -1,0 +1,98 @@
+"""Which messages of a channel have expired by age or size, and how much a channel stores."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.kept import left, size_of
+
+NOT_HELD = 1 << 62
+
+
+class Expiry(Struct, frozen=True, kw_only=True):
+    """The bounds below which a channel's messages may be removed.
+
+    Attributes:
+        tick: older messages have expired by age.
+        seq: messages below it have expired by size.
+        held_seq, held_tick: a subscription still needs the messages that are at or above both.
+    """
+
+    tick: int = -1
+    seq: int = 0
+    held_seq: int = NOT_HELD
+    held_tick: int = 0
+
+    def covers(self, end_seq: int, last_tick: int) -> bool:
+        """Return whether all messages up to this seq and tick may be removed."""
+        if last_tick >= self.tick and end_seq > self.seq:
+            return False
+        return end_seq <= self.held_seq or last_tick < self.held_tick
+
+
+def limits_of(fold: Fold, vcid: int) -> tuple[int | None, int | None]:
+    """Return the retention age in seconds and the retention size that are in force.
+
+    The size in a channel's ``Create`` record is never in force, because older versions stored and
+    ignored it.
+    """
+    channel, policy = fold.vchannels.get(vcid), fold.policies.of(vcid)
+    if channel is None or not policy.delete:
+        return None, None
+    return channel.retention_age_s, policy.retention_bytes
+
+
+def expiry_of(fold: Fold, vcid: int, now_us: int) -> Expiry:
+    """Return what has expired in a channel, without regard to its subscriptions."""
+    age_s, size_bytes = limits_of(fold, vcid)
+    return Expiry(
+        tick=-1 if age_s is None else now_us - age_s * 1_000_000,
+        seq=0 if size_bytes is None else _oversize_below(fold, vcid, size_bytes),
+    )
+
+
+def _oversize_below(fold: Fold, vcid: int, size_bytes: int) -> int:
+    """Return the highest known seq above which the channel has at least ``size_bytes``."""
+    archive, marks = fold.archives.of(vcid), fold.kept.get(vcid, ())
+    newer_bytes = 0
+    for seq, _, total in reversed(marks):
+        if seq < archive.end_seq:
+            break
+        newer_bytes = marks[-1][2] - total
+        if newer_bytes >= size_bytes:
+            return seq
+    excess_bytes, below = archive.content_bytes + newer_bytes - size_bytes, 0
+    for one in archive.slices:
+        excess_bytes -= one.content_bytes
+        if excess_bytes < 0:
+            break
+        below = one.end_seq
+    return below
+
+
+def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> Cut | None:
+    """Return the record that raises a channel's start past its expired slices, if any [C53]."""
+    cut = None
+    for one in fold.archives.of(vcid).slices:
+        if not expiry.covers(one.end_seq, one.last_tick):
+            break
+        cut = Cut(before=one.end_seq, offset=one.end_offset)
+    return cut
+
+
+def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
+    """Return the size of the messages that a channel keeps, in its archive and in the log.
+
+    Expired messages count until the slice or the stretch of the log that holds them has expired.
+
+    Args:
+        earliest: the first seq of the log.
+    """
+    age_s, _ = limits_of(fold, vcid)
+    since = -1 if age_s is None else now_us - age_s * 1_000_000
+    archive = fold.archives.of(vcid)
+    expired = archive.slices[: archive.at_tick(since)]
+    archived = archive.content_bytes - sum(one.content_bytes for one in expired)
+    return archived + size_of(left(fold.kept.get(vcid, ()), earliest, since))

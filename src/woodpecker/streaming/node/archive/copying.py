@@ -1,0 +1,160 @@
+"""Turns the batches of the log into the entries of slices [C50]."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncGenerator, Collection, Sequence
+from contextlib import aclosing
+
+from woodpecker.errors import OutOfRange
+from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
+from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.offsets import delivered, newest_of
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
+from woodpecker.streaming.node.read.outgoing_batches import whole_of
+
+BATCHES_A_STEP = 100
+
+
+def copy_limit(leader: PchannelLeader, vcid: int) -> int:
+    """Return the seq from which a channel's batches must not be copied yet."""
+    return leader.sequencer.acked if vcid in leader.sequencer.fold.vchannels else 0
+
+
+async def batches_of(
+    leader: PchannelLeader, pace: Pace, begin: int, end: int
+) -> AsyncGenerator[list[LogBatch], None]:
+    """Yield the batches that begin in a range of the log, a few at a time, and rest in between.
+
+    This bypasses the cache of runs, which belongs to consumers.
+
+    Raises: OutOfRange if the log was trimmed; Corrupt, Unavailable.
+    """
+    async with leader.log.read_batches(begin, end, follow=True) as blocks:
+        async for block in blocks:
+            pace.start()
+            step: list[LogBatch] = []
+            for batch in pieces_of(block, leader.name):
+                if batch.meta.seq >= begin:
+                    step.append(batch)
+                if len(step) == BATCHES_A_STEP:
+                    yield step
+                    await pace.rest()
+                    step = []
+            yield step
+            await pace.rest()
+
+
+async def count_older(
+    leader: PchannelLeader, pace: Pace, vcids: Collection[int], begin: int
+) -> dict[int, int]:
+    """Return the next offset at ``begin`` of channels that are older than the counting of offsets.
+
+    Their messages are numbered backwards from where counting began [C34].
+    """
+    fold = leader.sequencer.fold
+    offsets = {vcid: one.next for vcid, one in fold.first_counted(0).items() if vcid in vcids}
+    async with aclosing(batches_of(leader, pace, begin, fold.counted_from)) as steps:
+        async for step in steps:
+            for batch in step:
+                column = batch.meta.column
+                if column.vcid in offsets:
+                    offsets[column.vcid] -= delivered(column.body, batch.meta.count)
+    return offsets
+
+
+def entry_of(batch: LogBatch, offset: int) -> Entry | None:
+    """Return what a batch outside native transactions gives to consumers, if anything."""
+    meta = batch.meta
+    column, body = meta.column, meta.column.body
+    if isinstance(body, Records):
+        return Entry(
+            KAFKA, offset, body.count, body.count, meta.seq, meta.tick, column.low, column.term,
+            body.newest_ms, body.size_bytes, batch.messages.payloads,
+        )  # fmt: skip
+    if isinstance(body, Data | Broadcast):
+        # The broadcasts of older versions do not state their size.
+        size_bytes = body.size_bytes or sum(map(len, batch.messages.payloads))
+        return _native(PLAIN, meta, offset, batch.messages, size_bytes)
+    return None
+
+
+def _native(kind: int, meta: BatchMeta, offset: int, messages: Messages, size_bytes: int) -> Entry:
+    count, column = len(messages), meta.column
+    seq, tick = (meta.seq, meta.tick) if kind == PLAIN else (meta.end - 1, meta.last_tick)
+    return Entry(
+        kind, offset, count, count, seq, tick, column.low, column.term, newest_of(meta), size_bytes,
+        messages.payloads, messages.keys, messages.properties, messages.types,
+    )  # fmt: skip
+
+
+class OpenTransactions:
+    """Holds the batches of native transactions until a round reaches their commit.
+
+    A transaction that began before the round, or that does not fit into memory, is read again.
+    """
+
+    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+        self._leader = leader
+        self._pace = pace
+        self._held: dict[int, list[LogBatch]] = {}
+        self._room_bytes = leader.settings.assembly_bytes
+
+    def add(self, batch: LogBatch, data: Data) -> None:
+        """Take in the next batch of a transaction, which delivers nothing."""
+        if data.begin:
+            self._held[data.txn] = []
+        if data.abort or data.commit or batch.size_bytes > self._room_bytes:
+            self.drop(data.txn)
+        elif data.txn in self._held:
+            # Decoding the messages now lets go of the rest of their block.
+            self._held[data.txn].append(LogBatch(batch.meta, batch.size_bytes, batch.messages))
+            self._room_bytes -= batch.size_bytes
+
+    def drop(self, txn: int) -> list[LogBatch] | None:
+        """Forget a transaction, and return its batches if all of them were held."""
+        batches = self._held.pop(txn, None)
+        self._room_bytes += sum(batch.size_bytes for batch in batches or ())
+        return batches
+
+    async def commit(self, batch: LogBatch, data: Data, offset: int) -> Entry | None:
+        """Return the whole transaction, or None if its beginning was trimmed away.
+
+        Raises: Corrupt, Unavailable.
+        """
+        earlier = [] if data.begin else self.drop(data.txn)
+        if earlier is None:
+            try:
+                earlier = await self._read_again(data.txn, batch.meta.seq)
+            except OutOfRange:
+                return None
+        batches: Sequence[LogBatch] = [*earlier, batch]
+        assembly: Assembly[LogBatch] = Assembly(
+            batch.meta.column.vcid,
+            start=Position(0),
+            read_from=data.txn,
+            assembly_bytes=sys.maxsize,
+        )
+        delivery = None
+        for one in batches:
+            assembly.pass_over(one.meta.seq)
+            delivery = assembly.feed(one.meta, one)
+        if delivery is None:
+            return None
+        size_bytes = sum(one.meta.size_bytes for one in batches)
+        return _native(TRANSACTION, batch.meta, offset, whole_of(delivery).messages, size_bytes)
+
+    async def _read_again(self, txn: int, end: int) -> list[LogBatch]:
+        found = []
+        async with aclosing(batches_of(self._leader, self._pace, txn, end)) as steps:
+            async for step in steps:
+                for batch in step:
+                    body = batch.meta.column.body
+                    if isinstance(body, Data) and body.txn == txn:
+                        found.append(LogBatch(batch.meta, batch.size_bytes, batch.messages))
+        return found

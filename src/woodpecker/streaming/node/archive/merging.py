@@ -1,0 +1,150 @@
+"""Merges small slices, and moves the live slices out of objects that are largely dead."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
+from woodpecker.streaming.core.archive_records import Replacement, Slice
+from woodpecker.streaming.core.merging import is_worth_rewriting, merges_of, sharing_objects
+from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.store import NewObject
+from woodpecker.streaming.node.leader import PchannelLeader
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(frozen=True, slots=True)
+class _Job:
+    """Adjacent slices that become one. A single slice is moved unchanged."""
+
+    vcid: int
+    old: tuple[Slice, ...]
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(one.size_bytes for one in self.old)
+
+
+class Merger:
+    """Carries out the rules of ``core/merging.py`` for one leader."""
+
+    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+        self._leader = leader
+        self._pace = pace
+        # For each channel, the slices in which nothing was left to merge.
+        self._settled: dict[int, tuple[Slice, ...]] = {}
+        self._damaged: set[tuple[int, int]] = set()  # the places of slices that cannot be read
+
+    async def run(self) -> None:
+        """Merge and rewrite whatever is due. Raises: WoodpeckerError: try again later."""
+        await self._carry_out(await self._merges())
+        await self._carry_out(await self._moves())
+
+    async def _merges(self) -> list[_Job]:
+        fold, jobs, settled = self._leader.sequencer.fold, [], {}
+        self._pace.start()
+        for vcid, archive in list(fold.archives.items()):
+            found = []
+            if self._settled.get(vcid) is not archive.slices:
+                found = [_Job(vcid, old) for old in merges_of(fold, vcid, self._leader.settings)]
+                await self._pace.rest()
+            if not found:
+                settled[vcid] = archive.slices
+            jobs += found
+        self._settled = settled
+        return jobs
+
+    async def _moves(self) -> list[_Job]:
+        leader, fold = self._leader, self._leader.sequencer.fold
+        now_us = leader.sequencer.clock_us
+        due = {
+            token
+            for token, stored in fold.archive_objects.items()
+            if stored.dead_tick and is_worth_rewriting(stored, now_us, leader.settings)
+        }
+        jobs: list[_Job] = []
+        self._pace.start()
+        for vcid, archive in list(fold.archives.items()) if due else ():
+            jobs += [_Job(vcid, (one,)) for one in archive.slices if one.token in due]
+            await self._pace.rest()
+        return jobs
+
+    async def _carry_out(self, jobs: list[_Job]) -> None:
+        leader = self._leader
+        by_vcid: dict[int, list[_Job]] = {}
+        sizes: Counter[int] = Counter()
+        for job in jobs:
+            if self._damaged.isdisjoint(one.place for one in job.old):
+                by_vcid.setdefault(job.vcid, []).append(job)
+                sizes[job.vcid] += job.size_bytes
+        fold, settings = leader.sequencer.fold, leader.settings
+        for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
+            shared = [job for vcid in vcids for job in by_vcid[vcid]]
+            # The old slices and the new object are in memory together.
+            for some in _in_portions(shared, settings.archive_object_bytes // 2):
+                async with leader.context.archive_budget.tidying:
+                    await self._write_object(some)
+
+    async def _write_object(self, jobs: Sequence[_Job]) -> None:
+        store, fold = self._leader.archive, self._leader.sequencer.fold
+        policies = {job.vcid: fold.policies.of(job.vcid) for job in jobs}
+        found = await store.read_many([one for job in jobs for one in job.old])
+        self._pace.start()
+        with store.new_object() as new:
+            changes = []
+            for job in jobs:
+                # A slice that is missing has expired meanwhile, or is lost, which readers report.
+                if all(one.place in found for one in job.old):
+                    changes += await self._replacement(job, found, new)
+            found.clear()
+            await store.write(new)
+            store.replace(changes, [new], policies)
+
+    async def _replacement(
+        self, job: _Job, found: Mapping[tuple[int, int], memoryview], new: NewObject
+    ) -> list[Replacement]:
+        store = self._leader.archive
+        writer = store.new_slice(job.vcid)
+        for one in job.old:
+            where = store.where(one)
+            try:
+                for block, data in stored_blocks(found[one.place], one, where=where):
+                    if len(job.old) == 1:
+                        check_block(data, block, where=where)
+                    else:
+                        for entry in decode_block(data, block, where=where):
+                            writer.add(entry)
+                    await self._pace.rest()
+            except Corrupt as error:
+                _log.error("%s: a damaged slice stays where it is: %s", self._leader.name, error)
+                self._damaged.add(one.place)
+                return []
+        if len(job.old) == 1:
+            made = new.add_copy(job.old[0], found[job.old[0].place])
+        else:
+            made = structs.replace(
+                new.add(writer),
+                tombstones_us=max(one.tombstones_us for one in job.old),
+                has_unreadable=any(one.has_unreadable for one in job.old),
+            )
+        return [Replacement(job.vcid, tuple(one.place for one in job.old), (made,))]
+
+
+def _in_portions(jobs: Sequence[_Job], most_bytes: int) -> Iterator[list[_Job]]:
+    portion: list[_Job] = []
+    size_bytes = 0
+    for job in jobs:
+        if portion and size_bytes + job.size_bytes > most_bytes:
+            yield portion
+            portion, size_bytes = [], 0
+        portion.append(job)
+        size_bytes += job.size_bytes
+    if portion:
+        yield portion

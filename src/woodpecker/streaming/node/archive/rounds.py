@@ -1,0 +1,286 @@
+"""A round, which copies messages out of the log into slices. ``core/archive.py`` has the rules."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import ExitStack, aclosing
+from dataclasses import dataclass, field
+
+from woodpecker.streaming.codec.slices import Entry, SliceWriter
+from woodpecker.streaming.core.archive import MOST_SLICES
+from woodpecker.streaming.core.archive_records import Extension, Slice
+from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data
+from woodpecker.streaming.core.expiry import Expiry, limits_of
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
+from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.node.archive import copying
+from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.starts import Starts
+from woodpecker.streaming.node.archive.store import NewObject
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.log_batch import LogBatch
+
+# A round that finds little to copy ends after reading this many times the size of an object.
+READ_OBJECTS = 16
+ENTRY_BYTES = 300  # the memory of an entry beyond its messages, until its block is encoded
+CHANNELS_A_STEP = 100
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Goal:
+    """The end of the log at some moment. Rounds copy up to it once it is old enough.
+
+    Attributes:
+        offsets: by vcid, the next offset of each channel that had uncopied messages.
+    """
+
+    seq: int
+    low: int
+    offsets: Mapping[int, int]
+
+    @classmethod
+    def of(cls, fold: Fold) -> Goal:
+        """Note the present end of the log, which may not be acknowledged yet."""
+        offsets = {vcid: fold.offsets[vcid].next for vcid in fold.uncopied}
+        return cls(seq=fold.next_seq, low=fold.low, offsets=offsets)
+
+
+@dataclass(slots=True, kw_only=True)
+class _Channel:
+    """One channel during a round.
+
+    Attributes:
+        begin: its first uncopied batch is at this seq or later.
+        limit: its batches from this seq on are left for a later round.
+        offset: its next offset at the place that the round has reached.
+        limits: its retention when the round began.
+        is_checked: whether ``expiry`` already respects its subscriptions.
+        cut: where its start must be raised to, because messages were skipped or are missing.
+        stop: the seq and ``low`` of its first batch at or beyond ``limit``.
+    """
+
+    vcid: int
+    from_seq: int
+    begin: int
+    limit: int
+    offset: int
+    slice_bytes: int
+    limits: tuple[int | None, int | None]
+    expiry: Expiry
+    is_checked: bool = False
+    cut: Cut | None = None
+    stop: tuple[int, int] | None = None
+    writers: list[SliceWriter] = field(default_factory=list)
+    slices: tuple[Slice, ...] = ()
+
+
+class Round:
+    """Copies about one object's worth of messages towards a goal, which must be acknowledged."""
+
+    def __init__(self, leader: PchannelLeader, starts: Starts, pace: Pace, goal: Goal) -> None:
+        self._leader = leader
+        self._fold = leader.sequencer.fold
+        self._starts = starts
+        self._pace = pace
+        self._goal = goal
+        self._transactions = copying.OpenTransactions(leader, pace)
+        self._channels: dict[int, _Channel] = {}
+        self._room_bytes = leader.settings.archive_object_bytes
+        self._earliest = 0
+
+    async def run(self) -> bool:
+        """Copy and record, and return whether another round is needed to reach the goal.
+
+        Raises: WoodpeckerError: try again later.
+        """
+        self._starts.forget_holds()
+        await self._choose_channels()
+        if not self._channels:
+            return False
+        await self._find_beginnings()
+        end = await self._read()
+        self._close_channels(end)
+        with ExitStack() as stack:
+            objects = []
+            sizes = {
+                vcid: sum(writer.size_bytes for writer in channel.writers)
+                for vcid, channel in self._channels.items()
+                if channel.writers
+            }
+            apart_bytes = self._leader.settings.archive_apart_bytes
+            for vcids in sharing_objects(self._fold, sizes, apart_bytes):
+                objects.append(stack.enter_context(self._leader.archive.new_object()))
+                await self._write(objects[-1], vcids)
+            self._record(end, objects)
+        return end[0] < self._goal.seq
+
+    # --- where to begin ---
+
+    async def _choose_channels(self) -> None:
+        leader, fold = self._leader, self._fold
+        self._pace.start()
+        for number, vcid in enumerate(self._goal.offsets, 1):
+            if number % CHANNELS_A_STEP == 0:
+                await self._pace.rest()
+            if vcid not in fold.uncopied:
+                continue
+            archive = fold.archives.of(vcid)
+            begin = max(archive.end_seq, fold.uncopied[vcid])
+            limit = min(copying.copy_limit(leader, vcid), self._goal.seq)
+            if begin < limit:
+                self._channels[vcid] = _Channel(
+                    vcid=vcid,
+                    from_seq=archive.end_seq,
+                    begin=begin,
+                    limit=limit,
+                    offset=archive.end_offset,
+                    slice_bytes=slice_bytes_of(fold, vcid, leader.settings),
+                    limits=limits_of(fold, vcid),
+                    expiry=self._starts.unchecked(vcid),
+                )
+
+    async def _find_beginnings(self) -> None:
+        """Skip what was trimmed, and number the messages from before offsets were counted."""
+        earliest = self._earliest = await self._leader.log.earliest()
+        uncounted: dict[int, _Channel] = {}
+        for vcid, channel in self._channels.items():
+            is_trimmed = channel.begin < earliest
+            if is_trimmed:
+                channel.begin = earliest
+                # With slices, the start is raised only once an offset turns out to be missing.
+                if not self._fold.archives.of(vcid).slices:
+                    channel.cut = Cut(before=earliest, offset=0)
+            if channel.begin < self._fold.counted_from and (is_trimmed or not channel.offset):
+                uncounted[vcid] = channel
+        if uncounted:
+            begin = min(channel.begin for channel in uncounted.values())
+            offsets = await copying.count_older(self._leader, self._pace, uncounted, begin)
+            for vcid, offset in offsets.items():
+                self._continue_at(uncounted[vcid], offset)
+
+    def _continue_at(self, channel: _Channel, offset: int) -> None:
+        """Raise the start to ``offset`` if the log no longer has the offsets before it [C53]."""
+        if offset <= channel.offset:
+            return
+        before = 0 if channel.cut is None else channel.cut.before
+        if self._fold.archives.of(channel.vcid).slices:
+            before = max(before, self._earliest)
+            _log.error(
+                "%s: the log was trimmed before offsets %d to %d of channel %d were archived, so "
+                "the channel now starts after them",
+                self._leader.name, channel.offset, offset - 1, channel.vcid,
+            )  # fmt: skip
+        channel.offset, channel.cut = offset, Cut(before=before, offset=offset)
+
+    # --- reading the log ---
+
+    async def _read(self) -> tuple[int, int]:
+        """Copy into memory, and return the seq and ``low`` at which the round ends."""
+        channels, goal = self._channels, self._goal
+        begin = min(channel.begin for channel in channels.values())
+        if begin >= goal.seq:
+            return goal.seq, goal.low
+        unread_bytes = READ_OBJECTS * self._room_bytes
+        async with aclosing(copying.batches_of(self._leader, self._pace, begin, goal.seq)) as steps:
+            async for step in steps:
+                for batch in step:
+                    meta = batch.meta
+                    if self._room_bytes <= 0 or unread_bytes <= 0:
+                        return meta.seq, meta.column.low
+                    unread_bytes -= batch.size_bytes
+                    channel = channels.get(meta.column.vcid)
+                    if channel is not None and channel.begin <= meta.seq and channel.stop is None:
+                        await self._take(channel, batch)
+        return goal.seq, goal.low
+
+    async def _take(self, channel: _Channel, batch: LogBatch) -> None:
+        meta = batch.meta
+        column, body = meta.column, meta.column.body
+        if meta.seq >= channel.limit:
+            channel.stop = meta.seq, column.low
+            return
+        is_counted = column.offset >= 0 or meta.seq < self._fold.counted_from
+        count = delivered(body, meta.count) if is_counted else 0
+        if not count:
+            if isinstance(body, Data) and body.txn >= 0:
+                self._transactions.add(batch, body)
+            elif isinstance(body, AbortTxn):
+                self._transactions.drop(body.txn)
+            return
+        if column.offset > channel.offset:
+            self._continue_at(channel, column.offset)
+        offset = channel.offset
+        channel.offset += count
+        # What has expired precedes what has not, so the check ends with the first copied batch.
+        if not channel.writers and await self._has_expired(channel, meta.end, meta.last_tick):
+            channel.cut = Cut(before=meta.end, offset=channel.offset)
+            return
+        if isinstance(body, Data) and body.txn >= 0:
+            entry = await self._transactions.commit(batch, body, offset)
+        else:
+            entry = copying.entry_of(batch, offset)
+        if entry is not None:
+            self._add(channel, entry)
+
+    async def _has_expired(self, channel: _Channel, end_seq: int, last_tick: int) -> bool:
+        known = self._fold.vchannels.get(channel.vcid)
+        if known is None or end_seq <= known.trim_before:
+            return True
+        if not channel.is_checked and channel.expiry.covers(end_seq, last_tick):
+            channel.expiry = await self._starts.checked(channel.vcid, channel.expiry)
+            channel.is_checked = True
+            self._pace.start()
+        return channel.expiry.covers(end_seq, last_tick)
+
+    def _add(self, channel: _Channel, entry: Entry) -> None:
+        writers = channel.writers
+        if (
+            not writers
+            or max(writers[-1].size_bytes, writers[-1].content_bytes) >= channel.slice_bytes
+        ):
+            writers.append(self._leader.archive.new_slice(channel.vcid))
+            if len(writers) == MOST_SLICES:
+                self._room_bytes = 0
+        writers[-1].add(entry)
+        self._room_bytes -= entry.size_bytes + ENTRY_BYTES + 40 * len(entry.payloads)
+
+    def _close_channels(self, end: tuple[int, int]) -> None:
+        """Notice the channels whose last messages were trimmed away, now that none follows."""
+        if end[0] == self._goal.seq:
+            for vcid, channel in self._channels.items():
+                if channel.stop is None:
+                    self._continue_at(channel, self._goal.offsets[vcid])
+
+    # --- writing ---
+
+    async def _write(self, new: NewObject, vcids: list[int]) -> None:
+        self._pace.start()
+        for vcid in vcids:
+            channel = self._channels[vcid]
+            while channel.writers:
+                channel.slices += (new.add(channel.writers.pop(0)),)
+                await self._pace.rest()
+        await self._leader.archive.write(new)
+
+    def _record(self, end: tuple[int, int], objects: list[NewObject]) -> None:
+        fold, changes = self._fold, []
+        for vcid, channel in self._channels.items():
+            # If the retention has changed, messages that were skipped may be wanted again.
+            if vcid not in fold.uncopied or (
+                channel.is_checked and channel.limits != limits_of(fold, vcid)
+            ):
+                continue
+            end_seq, low = channel.stop or end
+            if end_seq <= channel.begin and channel.cut is None:
+                continue
+            if channel.cut is not None:
+                self._starts.raise_to(vcid, channel.cut)
+            end_seq = max(end_seq, channel.begin)
+            changes.append(
+                Extension(vcid, channel.from_seq, end_seq, channel.offset, low, channel.slices)
+            )
+        self._leader.archive.extend(changes, objects)
