@@ -34,6 +34,8 @@ from woodpecker.streaming.core.fold import Fold
 PREFIX = "archive/"
 # One change may add and replace this many slices, so that it fits into the column of a batch.
 MOST_SLICES = 256
+# The fold forgets aborted transactions when the archive passes them, so more than these need one.
+MOST_ABORTS = 50_000
 # A slice with its object takes at most 190 bytes of a column, which has room for 64 KiB.
 _SLICES_A_RECORD = 330
 _NAME = re.compile(re.escape(PREFIX) + r"([0-9]{20})-([0-9a-f]{16})")
@@ -56,11 +58,14 @@ def is_archived(fold: Fold) -> bool:
     """Return whether a log's messages are copied into archives.
 
     A log that has only ever had one channel is read and trimmed in place, unless its policy needs
-    slices. Once anything has been copied, the answer stays true.
+    slices or it has too many aborted transactions. Once anything has been copied, the answer stays
+    true.
     """
     if fold.features < ARCHIVE:
         return False
     if len(fold.vchannels) > 1 or fold.deleted or fold.archives:
+        return True
+    if len(fold.aborted_txns) > MOST_ABORTS:
         return True
     return any(one.compact or one.retention_bytes is not None for one in fold.policies.values())
 

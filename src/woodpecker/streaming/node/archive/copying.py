@@ -10,6 +10,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.offsets import delivered, newest_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import Messages
@@ -22,8 +23,12 @@ BATCHES_A_STEP = 100
 
 
 def copy_limit(leader: PchannelLeader, vcid: int) -> int:
-    """Return the seq from which a channel's batches must not be copied yet."""
-    return leader.sequencer.acked if vcid in leader.sequencer.fold.vchannels else 0
+    """Return the seq from which a channel's batches must not be copied yet [C77]."""
+    channel, oldest = leader.sequencer.fold.vchannels.get(vcid), leader.isolation.oldest_open(vcid)
+    if channel is None:
+        return 0
+    first_open = None if oldest is None else oldest.seq
+    return last_stable(first_open, start=channel.trim_before, end=leader.sequencer.acked)
 
 
 async def batches_of(

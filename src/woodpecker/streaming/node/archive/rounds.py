@@ -13,6 +13,7 @@ from woodpecker.streaming.core.archive_records import Extension, Slice
 from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data
 from woodpecker.streaming.core.expiry import Expiry, limits_of
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.archive import copying
@@ -218,6 +219,9 @@ class Round:
         # What has expired precedes what has not, so the check ends with the first copied batch.
         if not channel.writers and await self._has_expired(channel, meta.end, meta.last_tick):
             channel.cut = Cut(before=meta.end, offset=channel.offset)
+            return
+        # Below the limit no transaction is open, so such a batch is aborted or below the start.
+        if self._leader.isolation.visibility(meta) is not Visibility.COMMITTED:
             return
         if isinstance(body, Data) and body.txn >= 0:
             entry = await self._transactions.commit(batch, body, offset)
