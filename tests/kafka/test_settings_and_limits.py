@@ -57,7 +57,7 @@ def test_settings_are_applied_or_shown_as_not_enforced(server):
     settings = {
         "message.timestamp.type": "LogAppendTime",
         "max.message.bytes": "1000",
-        "retention.bytes": "5",
+        "message.timestamp.difference.max.ms": "5",
     }
     admin = AdminClient(options)
     admin.create_topics([NewTopic("strict", 1, 1, config=settings)])["strict"].result(TIMEOUT_S)
@@ -69,7 +69,7 @@ def test_settings_are_applied_or_shown_as_not_enforced(server):
     assert read.timestamp()[0] == TIMESTAMP_LOG_APPEND_TIME
     assert read.timestamp()[1] > 1_000
     described = json.loads(run(store, "--output", "json", "channel", "describe", "strict"))
-    assert list(described["not_enforced"]) == ["retention.bytes"]
+    assert list(described["not_enforced"]) == ["message.timestamp.difference.max.ms"]
 
 
 @pytest.mark.parametrize("acks", [-1, 0])

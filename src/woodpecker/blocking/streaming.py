@@ -15,11 +15,11 @@ from __future__ import annotations
 import functools
 import os
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Literal, Self, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Self, overload
 
 from woodpecker import blocking
 from woodpecker.app import streaming
@@ -40,6 +40,7 @@ from woodpecker.streaming.client.messages import (
     TickSignal,
 )
 from woodpecker.streaming.client.places import StartInput, StopInput
+from woodpecker.streaming.client.policy import Compaction
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [
@@ -51,6 +52,8 @@ __all__ = [
     "Transaction",
     "connect",
 ]
+
+P = ParamSpec("P")
 
 
 def connect(
@@ -127,6 +130,21 @@ class Standalone(Handle):
             await self._inner.__aexit__(None, None, None)
 
 
+def _opening(
+    method: Callable[
+        Concatenate[client_module.StreamingClient, P], Coroutine[Any, Any, channel_module.Channel]
+    ],
+) -> Callable[Concatenate[StreamingClient, P], Channel]:
+    """Return the blocking form of a method of the client that returns a channel."""
+    blocking_method = mirror(method)
+
+    def call(self: StreamingClient, /, *args: P.args, **kwargs: P.kwargs) -> Channel:
+        return Channel(blocking_method(self, *args, **kwargs), self._portal)
+
+    functools.update_wrapper(call, method)
+    return call
+
+
 class StreamingClient(Shown, Handle):
     """A connection to a service, see ``woodpecker.streaming.StreamingClient``. Safe from many threads."""
 
@@ -161,26 +179,9 @@ class StreamingClient(Shown, Handle):
         """What keeps a call from its answer, in words, while it is tried again; "": nothing now."""
         return self._inner.trouble
 
-    def create_channel(
-        self,
-        name: str,
-        *,
-        exist_ok: bool = False,
-        retention_age_s: int | None = None,
-        attributes: dict[str, str] | None = None,
-        partitions: int = 1,
-        own_log: bool = False,
-    ) -> Channel:
-        """Create a channel, see ``woodpecker.streaming.StreamingClient.create_channel``."""
-        work = self._inner.create_channel(
-            name,
-            exist_ok=exist_ok,
-            retention_age_s=retention_age_s,
-            attributes=attributes,
-            partitions=partitions,
-            own_log=own_log,
-        )
-        return Channel(self._portal.call(work), self._portal)
+    create_channel = _opening(client_module.StreamingClient.create_channel)
+    open_channel = _opening(client_module.StreamingClient.open_channel)
+    alter_channel = _opening(client_module.StreamingClient.alter_channel)
 
     def create_channels(
         self,
@@ -191,6 +192,8 @@ class StreamingClient(Shown, Handle):
         attributes: dict[str, str] | None = None,
         partitions: int = 1,
         own_log: bool = False,
+        compact: bool | Compaction = False,
+        retention_bytes: int | None = None,
     ) -> list[Channel]:
         """Create many channels, see ``woodpecker.streaming.StreamingClient.create_channels``."""
         work = self._inner.create_channels(
@@ -200,26 +203,10 @@ class StreamingClient(Shown, Handle):
             attributes=attributes,
             partitions=partitions,
             own_log=own_log,
+            compact=compact,
+            retention_bytes=retention_bytes,
         )
         return [Channel(made, self._portal) for made in self._portal.call(work)]
-
-    def open_channel(self, name: str) -> Channel:
-        """Open an existing channel. Raises: NotFound, Unavailable."""
-        return Channel(self._portal.call(self._inner.open_channel(name)), self._portal)
-
-    def alter_channel(
-        self,
-        name: str,
-        *,
-        partitions: int | None = None,
-        retention_age_s: int | None = None,
-        attributes: dict[str, str] | None = None,
-    ) -> Channel:
-        """Change a channel, see ``woodpecker.streaming.StreamingClient.alter_channel``."""
-        work = self._inner.alter_channel(
-            name, partitions=partitions, retention_age_s=retention_age_s, attributes=attributes
-        )
-        return Channel(self._portal.call(work), self._portal)
 
     list_channels = mirror(client_module.StreamingClient.list_channels)
     delete_channel = mirror(client_module.StreamingClient.delete_channel)
@@ -262,6 +249,16 @@ class Channel(Shown):
     def retention_age_s(self) -> int | None:
         """How long messages are kept; None means without limit."""
         return self._inner.retention_age_s
+
+    @property
+    def retention_bytes(self) -> int | None:
+        """The size limit of each partition, or None."""
+        return self._inner.retention_bytes
+
+    @property
+    def compaction(self) -> Compaction | None:
+        """The settings by which it is compacted, or None."""
+        return self._inner.compaction
 
     @property
     def vcid(self) -> int:
@@ -368,6 +365,7 @@ class Producer(Shown, Handle):
 
     send = mirror(producer_module.Producer.send)
     send_many = mirror(producer_module.Producer.send_many)
+    delete = mirror(producer_module.Producer.delete)
     flush = mirror(producer_module.Producer.flush)
     ready = mirror(producer_module.Producer.ready)
 

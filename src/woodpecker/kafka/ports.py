@@ -196,12 +196,14 @@ class BatchRules:
         has_append_time: Records get the time of their arrival instead of their producer's.
         after_max_ms, before_max_ms: How far a record's time may be ahead of or behind the broker's
             clock. None means no limit.
+        needs_keys: The topic is compacted, so a record without a key is refused.
     """
 
     max_bytes: int = BATCH_MAX_BYTES
     has_append_time: bool = False
     after_max_ms: int = AHEAD_MS
     before_max_ms: int | None = None
+    needs_keys: bool = False
 
 
 class NewBatch(Struct, frozen=True, kw_only=True):

@@ -16,16 +16,40 @@ from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS
-from woodpecker.streaming.core.topic_attributes import LONG_MAX, POLICY, RETENTION
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.topic_attributes import (
+    ACTIVE_PREFIX,
+    LONG_MAX,
+    POLICY,
+    PREFIX,
+    RETENTION,
+    Attributes,
+    active_settings,
+    policy_words,
+    settings_of,
+)
+from woodpecker.streaming.core.topic_policy import (
+    DELETE_RETENTION,
+    DIRTY_RATIO,
+    MAX_LAG,
+    MIN_LAG,
+    POLICY_SETTINGS,
+    RETENTION_BYTES,
+)
+from woodpecker.streaming.requests import Channel
 
 MAX_BYTES = "max.message.bytes"
 TIME_TYPE = "message.timestamp.type"
 AFTER_MS = "message.timestamp.after.max.ms"
 BEFORE_MS = "message.timestamp.before.max.ms"
 OWN_LOG = "woodpecker.own.log"
-RETENTION_BYTES = "retention.bytes"
 # Release 81fc9c8 stored these and ignored them, so they apply only once they are set again.
-NEED_ACTIVATION = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
+BATCH_SETTINGS = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
+NEED_ACTIVATION = BATCH_SETTINGS.union(POLICY_SETTINGS)
+INACTIVE = (
+    "it was stored without being applied; `woodpecker cluster upgrade --apply-stored-settings` "
+    "applies it"
+)
 TYPO_SIMILARITY = 0.8
 
 _WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
@@ -76,7 +100,7 @@ class Setting:
         if self.type is Type.DOUBLE:
             return "" if _is_ratio(value) else "a number from 0 to 1"
         words = ("true", "false") if self.type is Type.BOOLEAN else self.words
-        given = _words(value) if self.type is Type.LIST else {value.lower()}
+        given = policy_words(value) if self.type is Type.LIST else {value.lower()}
         if not words or given <= {word.lower() for word in words}:
             return ""
         return " or ".join(words) + (", or both with a comma" if self.type is Type.LIST else "")
@@ -87,10 +111,6 @@ def _is_ratio(value: str) -> bool:
         return 0 <= float(value) <= 1
     except ValueError:
         return False
-
-
-def _words(value: str) -> set[str]:
-    return {word.strip().lower() for word in value.split(",")}
 
 
 _APPLIED, _HARMLESS, _NOT_ENFORCED = Effect
@@ -104,11 +124,11 @@ SETTINGS = {
     AFTER_MS: Setting(_APPLIED, Type.LONG, str(AHEAD_MS)),
     BEFORE_MS: Setting(_APPLIED, Type.LONG, str(LONG_MAX)),
     OWN_LOG: Setting(_APPLIED, Type.BOOLEAN),
-    RETENTION_BYTES: Setting(_NOT_ENFORCED, Type.LONG, "-1", least=-LONG_MAX - 1),
-    "delete.retention.ms": Setting(_NOT_ENFORCED, Type.LONG),
-    "max.compaction.lag.ms": Setting(_NOT_ENFORCED, Type.LONG, least=1),
-    "min.compaction.lag.ms": Setting(_NOT_ENFORCED, Type.LONG),
-    "min.cleanable.dirty.ratio": Setting(_NOT_ENFORCED, Type.DOUBLE),
+    RETENTION_BYTES: Setting(_APPLIED, Type.LONG, "-1", least=-LONG_MAX - 1),
+    DELETE_RETENTION: Setting(_APPLIED, Type.LONG, "86400000"),
+    MAX_LAG: Setting(_APPLIED, Type.LONG, str(LONG_MAX), least=1),
+    MIN_LAG: Setting(_APPLIED, Type.LONG, "0"),
+    DIRTY_RATIO: Setting(_APPLIED, Type.DOUBLE, "0.5"),
     "message.timestamp.difference.max.ms": Setting(_NOT_ENFORCED, Type.LONG),
     "compression.type": Setting(_HARMLESS, Type.STRING, "producer", words=_CODECS),
     "compression.gzip.level": Setting(_HARMLESS, Type.INT, least=-1),
@@ -186,16 +206,38 @@ def _caveat(name: str, value: str, *, is_active: bool) -> str:
     if setting.default is not None and value.strip().lower() == setting.default.lower():
         return ""
     if name in NEED_ACTIVATION and not is_active:
-        return "it was stored without being applied; set it again with a Kafka client to apply it"
+        return INACTIVE
     if name == MAX_BYTES and int(value) > BATCH_MAX_BYTES:
         return f"batches are limited to {BATCH_MAX_BYTES} bytes"
-    return _missing_feature(name, value, setting)
-
-
-def _missing_feature(name: str, value: str, setting: Setting) -> str:
-    if name == POLICY and "compact" in _words(value):
-        return "there is no compaction yet, so older values of a key are kept"
     return "this is not implemented yet" if setting.effect is Effect.NOT_ENFORCED else ""
+
+
+def caveats_of(channel: Channel | VchannelRecord) -> dict[str, str]:
+    """Map each setting that a channel has and does not enforce to the reason."""
+    return caveats(_stored(channel), active_settings(channel.attributes))
+
+
+def inactive_settings(channel: Channel | VchannelRecord) -> dict[str, str]:
+    """Return the settings of a channel that would take effect if they were set again."""
+    stored = _stored(channel)
+    return {
+        name: stored[name] for name, reason in caveats_of(channel).items() if reason == INACTIVE
+    }
+
+
+def _stored(channel: Channel | VchannelRecord) -> dict[str, str]:
+    """Return a channel's settings, including the size that early releases stored natively."""
+    settings = settings_of(channel.attributes, channel.retention_age_s)
+    if channel.retention_bytes is not None:
+        settings.setdefault(RETENTION_BYTES, str(channel.retention_bytes))
+    return settings
+
+
+def attributes_of(settings: Mapping[str, str]) -> Attributes:
+    """Return the attributes that store these settings. The coordinator activates those of policy."""
+    stored = [(PREFIX + name, value) for name, value in settings.items()]
+    marks = [(ACTIVE_PREFIX + name, settings[name]) for name in settings if name in BATCH_SETTINGS]
+    return (*stored, *marks)
 
 
 def batch_rules(active: Mapping[str, str]) -> BatchRules:
@@ -211,4 +253,5 @@ def batch_rules(active: Mapping[str, str]) -> BatchRules:
         has_append_time=valid.get(TIME_TYPE, "").lower() == "logappendtime",
         after_max_ms=int(valid.get(AFTER_MS, AHEAD_MS)),
         before_max_ms=None if before_ms == LONG_MAX else before_ms,
+        needs_keys="compact" in policy_words(valid.get(POLICY, "")),
     )

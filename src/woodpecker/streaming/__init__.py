@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
+    from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.producer import Producer
     from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
@@ -27,6 +28,7 @@ __all__ = [
     "BatchConsumption",
     "Channel",
     "ChannelTrim",
+    "Compaction",
     "Consumption",
     "Lag",
     "Message",
@@ -47,6 +49,7 @@ _HOMES = {
     "BatchConsumption": "woodpecker.streaming.client.deliveries",
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
+    "Compaction": "woodpecker.streaming.client.policy",
     "Consumption": "woodpecker.streaming.client.deliveries",
     "Lag": "woodpecker.streaming.client.subscription_admin",
     "Message": "woodpecker.streaming.client.messages",

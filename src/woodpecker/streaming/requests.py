@@ -171,7 +171,7 @@ class AppendControl(Request["ControlWritten"]):
 
     Clients send vc-trim, which takes the right to manage the channel.
 
-    ``kind``: vc-create, vc-delete, vc-trim, vc-keep, broadcast. ``broadcast_floor``: lowest unfinished id.
+    ``kind``: vc-create, vc-delete, vc-trim, vc-keep, vc-policy (a Policy as msgpack in ``payload``), broadcast.
     The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
     """
 
@@ -184,7 +184,7 @@ class AppendControl(Request["ControlWritten"]):
     retention_age_s: int | None = None
     retention_bytes: int | None = None
     broadcast_id: int = 0
-    broadcast_floor: int = 0
+    broadcast_floor: int = 0  # the lowest unfinished id
     payload: bytes = b""
     type: str = ""
 
@@ -284,6 +284,8 @@ class CreateChannel(Request["Channel"]):
     attributes: tuple[tuple[str, str], ...] = ()
     partitions: int = 1
     own_log: bool = False
+    compact: bool = False
+    activate: tuple[str, ...] = ()  # topic settings among the attributes that shall apply [C66]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -298,6 +300,9 @@ class ChangeChannel(Request["Channel"]):
     retention_age_s: int | None = None
     attributes: tuple[tuple[str, str], ...] = ()
     without: tuple[str, ...] = ()
+    compact: bool | None = None
+    retention_bytes: int | None = None  # 0 means no limit
+    activate: tuple[str, ...] = ()  # as in CreateChannel
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

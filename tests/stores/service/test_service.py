@@ -7,7 +7,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 from tests.integration.streaming_kit import up
 from tests.stores.service.contents import TIMEOUT_S, ask, contents_of, login
 
@@ -23,12 +23,17 @@ def known_fields(found, recorded):
     return found
 
 
-def produce(options, topic, value, **more):
+def report_of(options, topic, value, key, **more):
     reports = []
     producer = Producer(options | {"enable.idempotence": True})
-    producer.produce(topic, value, b"k", on_delivery=lambda *report: reports.append(report), **more)
+    producer.produce(topic, value, key, on_delivery=lambda *report: reports.append(report), **more)
     producer.flush(TIMEOUT_S)
-    ((error, message),) = reports
+    (report,) = reports
+    return report
+
+
+def produce(options, topic, value, **more):
+    error, message = report_of(options, topic, value, b"k", **more)
     assert error is None
     return message
 
@@ -68,3 +73,26 @@ def test_everything_is_there_and_can_be_used(service, tmp_path):
         assert sorted(visible) == ["shop.events", "shop.orders", "shop.state"]
     finally:
         consumer.close()
+    check_that_stored_settings_wait_to_be_applied(tmp_path / "store", shop)
+
+
+def check_that_stored_settings_wait_to_be_applied(store, shop):
+    def describe():
+        return ask(store, "channel", "describe", "shop.state")
+
+    stored = ask(store, "cluster", "upgrade")["inactive_settings"]
+    assert list(stored) == ["shop.state"]
+    assert stored["shop.state"].items() >= {
+        ("cleanup.policy", "compact"),
+        ("retention.bytes", "1000"),
+    }
+    assert set(describe()["not_enforced"]) == set(stored["shop.state"])
+    assert describe()["compaction"] is None
+    assert report_of(shop, "shop.state", b"x", None)[0] is None
+
+    for applied in (stored, {}):
+        found = ask(store, "cluster", "upgrade", "--apply-stored-settings")
+        assert (found["applied_settings"], found["inactive_settings"]) == (applied, {})
+    assert describe()["not_enforced"] == {}
+    assert describe()["compaction"]["min_dirty_ratio"] == 0.5
+    assert report_of(shop, "shop.state", b"x", None)[0].code() == KafkaError.INVALID_RECORD

@@ -63,8 +63,7 @@ async def test_a_setting_that_cannot_mean_what_was_intended_is_refused(name, val
 @on_virtual_time
 async def test_what_is_accepted_but_not_enforced_is_logged_and_shown_so(caplog):
     ignored = {
-        "cleanup.policy": "compact,delete",
-        "retention.bytes": "1000",
+        "message.timestamp.difference.max.ms": "1000",
         "max.message.bytes": "100000000",
         "confluent.value.schema.validation": "true",
         "min.insync.replicas": "many",
@@ -76,8 +75,8 @@ async def test_what_is_accepted_but_not_enforced_is_logged_and_shown_so(caplog):
         assert await client.settings("t") == ignored | fine
         assert await caveats(client) == set(ignored)
         assert {name for name in ignored | fine if name in caplog.text} == set(ignored)
-        await client.alter("t", {"cleanup.policy": "delete", "retention.bytes": "-1"})
-        assert await caveats(client) == set(ignored) - {"cleanup.policy", "retention.bytes"}
+        await client.alter("t", {"max.message.bytes": "1000"})
+        assert await caveats(client) == set(ignored) - {"max.message.bytes"}
 
 
 @on_virtual_time
@@ -171,14 +170,3 @@ async def test_a_tool_may_send_back_whatever_the_release_stored():
         assert await service.values("t") == [bytes(2_000)]
         refused = await client.alter("t", {"woodpecker.own.log": "true"})
         assert "when the topic is created" in refused.error_message
-
-
-@on_virtual_time
-async def test_a_compacted_topic_keeps_a_record_without_a_key():
-    """Kafka refuses it. Here nothing is compacted, so it does no harm and programs rely on it."""
-    async with a_service() as service:
-        client = service.connect()
-        await client.create("t", {"cleanup.policy": "compact"})
-        keyless = kafka_records.Record(0, 1_000, None, b"v")
-        await client.produce("t", kafka_records.pack([keyless], base_offset=0))
-        assert await service.values("t") == [b"v"]

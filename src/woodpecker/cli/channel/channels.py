@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.cli.channel import policy
 from woodpecker.cli.channel.sizes import print_sizes
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import Group
@@ -30,6 +31,7 @@ ChannelName = Annotated[
     str, typer.Argument(metavar="NAME", help="name of the channel", autocompletion=channel_names)
 ]
 PAGE = 1000
+ALTERED = ("name", "partitions", "retention_age_s", "retention_bytes", "compaction", "attributes")
 MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
 
 
@@ -67,40 +69,63 @@ def create(
     own_log: Annotated[
         bool, typer.Option("--own-log", help="a log for each partition; for large channels")
     ] = False,
+    retention_bytes: policy.RetentionBytes = None,
+    compact: policy.Compact = None,
+    min_compaction_lag_ms: policy.MinLag = None,
+    max_compaction_lag_ms: policy.MaxLag = None,
+    min_cleanable_dirty_ratio: policy.DirtyRatio = None,
+    delete_retention_ms: policy.DeleteRetention = None,
 ) -> None:
     """Create channels: one, or many at a time."""
     session: Session = ctx.obj
     session.writable()
-    attributes = attributes_of(attribute)
+    compaction = policy.compaction_from(
+        compact,
+        (min_compaction_lag_ms, max_compaction_lag_ms),
+        min_cleanable_dirty_ratio,
+        delete_retention_ms,
+    )
     is_one = len(names) == 1 and names != ["-"]
     if names == ["-"]:
         names = lines_of_text(decode_text(sys.stdin.buffer.read(), "the list of names"))
 
+    wanted: dict[str, Any] = {
+        "retention_age_s": retention_age_s,
+        "attributes": attributes_of(attribute),
+        "partitions": partitions,
+        "own_log": own_log,
+        "compact": compaction or False,
+        "retention_bytes": retention_bytes,
+    }
+
     async def work(client: StreamingClient) -> None:
-        channels = await client.create_channels(
-            names,
-            exist_ok=exist_ok,
-            retention_age_s=retention_age_s,
-            attributes=attributes,
-            partitions=partitions,
-            own_log=own_log,
-        )
-        for channel in channels:
-            differs = {
-                "partitions": partitions not in (1, channel.partitions),
-                "retention_age_s": retention_age_s not in (None, channel.retention_age_s or 0),
-                "attribute": not attributes.items() <= channel.attributes.items(),
-                "own_log": own_log and not channel.own_log,
-            }
-            warn_of_existing(f"channel {channel.name}", differs if exist_ok else {})
-        if session.is_json:
-            facts = [{"name": c.name, "vcid": c.vcid, "pchannel": c.pchannel} for c in channels]
-            print_json(facts[0] if is_one else facts)
-            return
-        for channel in channels:
-            print(f"channel {channel.name} is there, {_place(channel)}")
+        channels = await client.create_channels(names, exist_ok=exist_ok, **wanted)
+        for channel in channels if exist_ok else ():
+            differs = _differences(channel, wanted)
+            differs["compact"] = not policy.is_met(compaction, channel.compaction)
+            warn_of_existing(f"channel {channel.name}", differs)
+        _print_created(session, channels, is_one=is_one)
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _differences(channel: ClientChannel, wanted: dict[str, Any]) -> dict[str, bool]:
+    return {
+        "partitions": wanted["partitions"] not in (1, channel.partitions),
+        "retention_age_s": wanted["retention_age_s"] not in (None, channel.retention_age_s or 0),
+        "retention_bytes": wanted["retention_bytes"] not in (None, channel.retention_bytes or 0),
+        "attribute": not wanted["attributes"].items() <= channel.attributes.items(),
+        "own_log": wanted["own_log"] and not channel.own_log,
+    }
+
+
+def _print_created(session: Session, channels: list[ClientChannel], *, is_one: bool) -> None:
+    if session.is_json:
+        facts = [{"name": c.name, "vcid": c.vcid, "pchannel": c.pchannel} for c in channels]
+        print_json(facts[0] if is_one else facts)
+        return
+    for channel in channels:
+        print(f"channel {channel.name} is there, {_place(channel)}")
 
 
 def _place(channel: ClientChannel) -> str:
@@ -150,9 +175,9 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> dict[str, Any]:
-        from woodpecker.kafka.topic_settings import caveats
+        from woodpecker.kafka.topic_settings import caveats_of
+        from woodpecker.streaming.client.policy import compaction_of
         from woodpecker.streaming.core.records import partition_name
-        from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
         from woodpecker.streaming.requests import GetReadPoint, ListCursors, Locate
 
         info = await admin.channel(name)
@@ -166,10 +191,11 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         first, *others = await asyncio.gather(*asked)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
-        place, settings = first.position, settings_of(info.attributes, info.retention_age_s)
+        place = first.position
         return {
             **_facts(info),
-            "not_enforced": caveats(settings, active_settings(info.attributes)),
+            "compaction": compaction_of(info),
+            "not_enforced": caveats_of(info),
             "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
             "cursors": list(map(_cursor, listed.cursors)),
             "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
@@ -188,6 +214,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     found["cursors"] = "\n".join(
         f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
     )
+    found["compaction"] = policy.compaction_text(found["compaction"])
     if reasons := found.pop("not_enforced"):
         found["not_enforced"] = "\n".join(f"{key}: {text}" for key, text in reasons.items())
     parts = found.pop("parts")
@@ -227,28 +254,40 @@ def alter(
         list[str] | None,
         typer.Option(metavar="KEY=TEXT", help="one that changes; repeatable"),
     ] = None,
+    retention_bytes: policy.RetentionBytes = None,
+    compact: policy.Compact = None,
+    min_compaction_lag_ms: policy.MinLag = None,
+    max_compaction_lag_ms: policy.MaxLag = None,
+    min_cleanable_dirty_ratio: policy.DirtyRatio = None,
+    delete_retention_ms: policy.DeleteRetention = None,
 ) -> None:
     """Change a channel. What is not given stays as it is."""
     session: Session = ctx.obj
     session.writable()
     attributes = attributes_of(attribute)
-    if partitions is None and retention_age_s is None and not attributes:
-        raise InvalidRequest("nothing to change: give --partitions, --retention-age-s, --attribute")
+    compaction = policy.compaction_from(
+        compact,
+        (min_compaction_lag_ms, max_compaction_lag_ms),
+        min_cleanable_dirty_ratio,
+        delete_retention_ms,
+    )
+    if {partitions, retention_age_s, retention_bytes, compact} == {None} and not attributes:
+        raise InvalidRequest(
+            "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact "
+            "or --attribute"
+        )
 
     async def work(client: StreamingClient) -> None:
         channel = await client.alter_channel(
-            name, partitions=partitions, retention_age_s=retention_age_s, attributes=attributes
+            name,
+            partitions=partitions,
+            retention_age_s=retention_age_s,
+            attributes=attributes,
+            compact=compaction,
+            retention_bytes=retention_bytes,
         )
-        if session.is_json:
-            facts = {
-                "name": channel.name,
-                "partitions": channel.partitions,
-                "retention_age_s": channel.retention_age_s,
-                "attributes": channel.attributes,
-            }
-            print_json(facts)
-        else:
-            print(f"channel {name} is altered")
+        facts = {field: getattr(channel, field) for field in ALTERED}
+        session.report(facts, f"channel {name} is altered")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
 

@@ -31,6 +31,9 @@ Texts = Annotated[
     list[str] | None,
     typer.Option("--message", "-m", metavar="TEXT", help="send this instead; repeatable"),
 ]
+Delete = Annotated[
+    bool, typer.Option("--delete", help="each line or --message is a key; send a tombstone for it")
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -68,6 +71,7 @@ def produce(
         str | None,
         typer.Option(metavar="ID", help="name of the producer; another one of this name is fenced"),
     ] = None,
+    delete: Delete = False,
 ) -> None:
     """Send FILE, stdin or --message to a channel. Prints the first and last position once all is durable."""
     from woodpecker.cli.channel.sender import Request, send_input
@@ -75,6 +79,11 @@ def produce(
     session: Session = ctx.obj
     session.writable()
     _check_key_options(key, key_from, form)
+    if delete and (key is not None or key_from is not None or type_ or form is Form.JSONL):
+        raise InvalidRequest(
+            "with --delete each line is a key, as in `--delete -m KEY`: leave out --key, "
+            "--key-from, --type and --format"
+        )
     request = Request(
         name=name,
         source=one_source(file, message, "--message"),
@@ -84,6 +93,7 @@ def produce(
         type=type_,
         transaction=transaction,
         producer=producer,
+        delete=delete,
     )
 
     async def work(client: StreamingClient) -> Produced:

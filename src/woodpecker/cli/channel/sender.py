@@ -41,6 +41,7 @@ class Request:
     type: str | None
     transaction: bool
     producer: str | None
+    delete: bool = False  # each line is a key that gets a tombstone
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +218,8 @@ async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[M
 
 
 def _plain(payload: bytes, request: Request) -> Message:
+    if request.delete:
+        return Message.tombstone(payload)
     return Message(payload, key=request.key, type=request.type)
 
 

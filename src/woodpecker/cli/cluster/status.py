@@ -18,6 +18,7 @@ import typer
 
 from woodpecker.cli.cluster import nodes, stream_nodes
 from woodpecker.cli.cluster.open_ports import open_ports
+from woodpecker.cli.cluster.upgrade import upgrade
 from woodpecker.cli.common.output import bytes_text, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
@@ -376,32 +377,3 @@ async def _ask_to_roll(admin: AdminClient, pchannels: Sequence[str]) -> None:
             )
 
     await asyncio.gather(*map(ask, pchannels))
-
-
-# ------------------------------------------------------------------------------------ upgrade
-
-
-def upgrade(ctx: typer.Context) -> None:
-    """Let members write what this version knows, once all run it. Older versions can no longer open the store then."""
-    session: Session = ctx.obj
-
-    async def work(client: Client) -> int:
-        from woodpecker.metadata.node_records import NodeRecords
-        from woodpecker.streaming.core.refusals import Refused
-        from woodpecker.streaming.metadata.features import raise_level
-        from woodpecker.streaming.metadata.store import StreamRecords
-
-        env = client.environment
-        journals = [each.record for each in await NodeRecords(env.catalog.store, env.runtime).all()]
-        old = [record.node for record in journals if record.is_up and not record.beat_ms]
-        if old:
-            raise InvalidRequest(
-                f"journals {', '.join(old)} are of an older version: upgrade or forget them first"
-            )
-        try:
-            return (await raise_level(StreamRecords(env.catalog.store, env.runtime))).level
-        except Refused as error:
-            raise InvalidRequest(error.refusal.message) from None
-
-    level = session.with_client(work)
-    session.report({"features": level}, f"the store is at feature level {level}")

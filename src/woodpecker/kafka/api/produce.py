@@ -15,6 +15,7 @@ from woodpecker.codec.kafka_records import (
     BadBatch,
     BatchHead,
     Defect,
+    OpenBatch,
     check,
     unpack,
     with_append_time,
@@ -152,6 +153,8 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
         raise BadBatch(Defect.TOO_LARGE, text)
+    if rules.needs_keys:
+        _validate_keys(data)
     if rules.before_max_ms is None or rules.has_append_time:
         return
     try:
@@ -162,6 +165,16 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
     if any(NO_TIME != record.time_ms < oldest_ms for record in records):
         text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
         raise Refused(Error.INVALID_TIMESTAMP, text)
+
+
+def _validate_keys(data: bytes) -> None:
+    """Raise BadBatch unless compaction can read the batch and every record has a key."""
+    try:
+        has_keys = all(one.key is not None for step in OpenBatch(data).steps() for one in step)
+    except Corrupt as error:
+        raise BadBatch(Defect.INVALID, str(error)) from error
+    if not has_keys:
+        raise BadBatch(Defect.INVALID, "this topic is compacted, so every record needs a key")
 
 
 async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) -> Partition:

@@ -15,23 +15,21 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Refused, Topic, is_name
-from woodpecker.kafka.topic_settings import NEED_ACTIVATION, OWN_LOG
+from woodpecker.kafka.topic_settings import OWN_LOG, attributes_of
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.topic_attributes import (
-    ACTIVE_PREFIX,
-    PREFIX,
     RETENTION,
-    Attributes,
     active_settings,
     age_of,
     needs_repair,
     repaired,
     settings_of,
 )
+from woodpecker.streaming.core.topic_policy import POLICY_SETTINGS
 from woodpecker.streaming.requests import (
     ChangeChannel,
     Channel,
@@ -106,7 +104,9 @@ class ChannelTopics:
         """Create a topic and wait until all its partitions are served. Raises: Refused."""
         if not is_name(name):
             raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
-        attributes, age_s = repaired(_attributes(settings), _age_s(settings.get(RETENTION)) or None)
+        attributes, age_s = repaired(
+            attributes_of(settings), _age_s(settings.get(RETENTION)) or None
+        )
         request = CreateChannel(
             name=name,
             request=self._env.runtime.token(),
@@ -114,6 +114,7 @@ class ChannelTopics:
             own_log=settings.get(OWN_LOG, "").strip().lower() == "true",
             retention_age_s=age_s,
             attributes=attributes,
+            activate=_of_policy(settings),
         )
         made = await self._ask(request, f"create topic {name!r}", changes=True)
         return await self._served(made)
@@ -134,8 +135,9 @@ class ChannelTopics:
         request = ChangeChannel(
             name=name,
             retention_age_s=_age_s(settings[RETENTION]) if RETENTION in settings else None,
-            attributes=_attributes(given),
-            without=tuple(dict(_attributes({key: "" for key in settings if key not in given}))),
+            attributes=attributes_of(given),
+            without=tuple(dict(attributes_of({key: "" for key in settings if key not in given}))),
+            activate=_of_policy(given),
         )
         head = await self._ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
@@ -217,10 +219,8 @@ class ChannelTopics:
             await runtime.sleep_ms(LOOK_MS)
 
 
-def _attributes(settings: Mapping[str, str]) -> Attributes:
-    stored = [(PREFIX + name, value) for name, value in settings.items()]
-    marks = [(ACTIVE_PREFIX + name, settings[name]) for name in settings if name in NEED_ACTIVATION]
-    return (*stored, *marks)
+def _of_policy(settings: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(name for name in settings if name in POLICY_SETTINGS)
 
 
 def _age_s(retention_ms: str | None) -> int:

@@ -150,7 +150,7 @@ class Members(Answer):
 
 
 class Channel(Answer):
-    """One channel. ``retention_age_s`` None: its messages are kept for ever."""
+    """One channel. ``retention_age_s`` and ``retention_bytes`` are None if there is no such limit."""
 
     name: str
     id: int
@@ -158,6 +158,8 @@ class Channel(Answer):
     partitions: int
     retention_age_s: int | None
     attributes: dict[str, str]
+    compact: bool
+    retention_bytes: int | None
 
 
 class Channels(Answer):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import shlex
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
-from woodpecker.kafka.topic_settings import caveats
+from woodpecker.kafka.topic_settings import caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.core.topic_attributes import active_settings, settings_of
+from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate
@@ -50,9 +50,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         tail=place_text(tail),
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
-        not_enforced=caveats(
-            settings_of(info.attributes, info.retention_age_s), active_settings(info.attributes)
-        ),
+        not_enforced=caveats_of(info),
     )
 
 
@@ -105,6 +103,7 @@ def _filter_text(where: Where) -> str:
 
 
 def _channel(info: ChannelInfo) -> answers.Channel:
+    policy = policy_of(info.attributes)
     return answers.Channel(
         name=info.name,
         id=info.vcid,
@@ -112,4 +111,6 @@ def _channel(info: ChannelInfo) -> answers.Channel:
         partitions=info.partitions,
         retention_age_s=info.retention_age_s,
         attributes=dict(info.attributes),
+        compact=policy.compact,
+        retention_bytes=policy.retention_bytes,
     )

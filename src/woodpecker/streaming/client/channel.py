@@ -28,6 +28,7 @@ from woodpecker.streaming.client.places import (
     parse_start,
     parse_stop,
 )
+from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.producer import Producer
 from woodpecker.streaming.client.subscription_admin import (
@@ -38,6 +39,7 @@ from woodpecker.streaming.client.subscription_admin import (
 )
 from woodpecker.streaming.client.subscriptions import Subscription
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
+from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import GetReadPoint
@@ -125,6 +127,16 @@ class Channel:
     def own_log(self) -> bool:
         """Whether each partition has a log to itself."""
         return self._info.own_log
+
+    @property
+    def compaction(self) -> Compaction | None:
+        """The settings by which it is compacted, or None. Ask the whole channel, not a partition."""
+        return compaction_of(self._info)
+
+    @property
+    def retention_bytes(self) -> int | None:
+        """The size limit of each partition, or None. Ask the whole channel, not a partition."""
+        return policy_of(self._info.attributes).retention_bytes
 
     def __repr__(self) -> str:
         return f"<Channel {self.name!r}, number {self.vcid} on {self.pchannel}>"

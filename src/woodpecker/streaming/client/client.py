@@ -14,6 +14,13 @@ from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.channel import Channel, Lanes
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.messages import Payload, as_bytes
+from woodpecker.streaming.client.policy import (
+    Compaction,
+    as_attributes,
+    check_applied,
+    checked_amount,
+    settings_in,
+)
 from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.values import Position
@@ -129,6 +136,8 @@ class StreamingClient:
         attributes: dict[str, str] | None = None,
         partitions: int = 1,
         own_log: bool = False,
+        compact: bool | Compaction = False,
+        retention_bytes: int | None = None,
     ) -> Channel:
         """Create a channel.
 
@@ -140,19 +149,27 @@ class StreamingClient:
                 same one, and each keeps its order. ``alter_channel`` adds more.
             own_log: each partition gets a log for itself. Right for a large channel: who is behind reads nothing
                 but it, and what it no longer keeps is freed whatever others keep.
+            compact: keep only the newest message of each key, and refuse messages without a key.
+            retention_bytes: the size of a partition above which its oldest messages are removed.
         Raises: AlreadyExists; InvalidRequest: bad name or option; Unavailable, OutcomeUnknown.
         """
+        settings = settings_in(compact)
         request = CreateChannel(
             name=check_name(name, "channel"),
             request=self._env.runtime.token(),
             exist_ok=exist_ok,
             retention_age_s=_age(retention_age_s),
-            attributes=_texts(attributes or {}),
+            attributes=(*_texts(attributes or {}), *as_attributes(settings)),
             partitions=partitions,
             own_log=own_log,
+            compact=bool(compact),
+            retention_bytes=checked_amount("retention_bytes", retention_bytes) or None,
+            activate=tuple(settings),
         )
         self._check()
         info = await ask_coordinator(self._env, request, f"create channel {name!r}", changes=True)
+        if not exist_ok:
+            check_applied(info, compact, retention_bytes)
         return await self._opened(info)
 
     async def create_channels(
@@ -164,6 +181,8 @@ class StreamingClient:
         attributes: dict[str, str] | None = None,
         partitions: int = 1,
         own_log: bool = False,
+        compact: bool | Compaction = False,
+        retention_bytes: int | None = None,
     ) -> list[Channel]:
         """Create many channels, as ``create_channel`` does one; much faster than one after the other.
 
@@ -186,6 +205,8 @@ class StreamingClient:
                     attributes=attributes,
                     partitions=partitions,
                     own_log=own_log,
+                    compact=compact,
+                    retention_bytes=retention_bytes,
                 )
 
         spawn = self._env.runtime.spawn
@@ -217,6 +238,8 @@ class StreamingClient:
         partitions: int | None = None,
         retention_age_s: int | None = None,
         attributes: dict[str, str] | None = None,
+        compact: bool | Compaction | None = None,
+        retention_bytes: int | None = None,
     ) -> Channel:
         """Change a channel; what is not given stays as it is.
 
@@ -225,18 +248,24 @@ class StreamingClient:
                 where it is. Who has it open goes on with those there were.
             retention_age_s: how long messages are kept at least, from now on; 0: without limit.
             attributes: those that change.
+            compact: turns compaction on or off. Retention by age and by size stays as it is.
+            retention_bytes: as in ``create_channel``; 0: without limit.
         Raises: InvalidRequest. NotFound. AlreadyExists: another channel has the name of a new partition.
         """
         self._check()
+        settings = settings_in(compact)
         request = ChangeChannel(
             name=check_name(name, "channel"),
             partitions=partitions,
             retention_age_s=0 if retention_age_s == 0 else _age(retention_age_s),
-            attributes=_texts(attributes or {}),
+            attributes=(*_texts(attributes or {}), *as_attributes(settings)),
+            compact=None if compact is None else bool(compact),
+            retention_bytes=checked_amount("retention_bytes", retention_bytes),
+            activate=tuple(settings),
         )
-        return await self._opened(
-            await ask_coordinator(self._env, request, f"alter channel {name!r}")
-        )
+        info = await ask_coordinator(self._env, request, f"alter channel {name!r}")
+        check_applied(info, compact, retention_bytes)
+        return await self._opened(info)
 
     async def _opened(self, info: ChannelInfo) -> Channel:
         """With all of its partitions."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from reprlib import repr as brief
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.values import Position, Properties, Where
+from woodpecker.streaming.core.values import TOMBSTONE, Position, Properties, Where, is_tombstone
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.settings import StreamSettings
 
@@ -80,6 +80,18 @@ class Message:
         self.is_ephemeral = False
         self.tick = -1
         self._seq = self._index = self._low = self._term = -1
+
+    @classmethod
+    def tombstone(cls, key: Text) -> Self:
+        """Make a message that deletes a key in a compacted channel. Raises: InvalidRequest."""
+        if not key:
+            raise InvalidRequest(f"a tombstone needs a key, not {key!r}")
+        return cls(b"", key=key, properties=((TOMBSTONE, b""),))
+
+    @property
+    def is_tombstone(self) -> bool:
+        """Whether it deletes its key. Its payload is then empty, and Kafka clients see a null."""
+        return is_tombstone(self.payload, self._properties)
 
     @property
     def properties(self) -> dict[bytes, bytes]:

@@ -174,6 +174,10 @@ class Producer:
         assert not isinstance(result, list)
         return result
 
+    async def delete(self, key: Text) -> Position:
+        """Send a tombstone, which deletes a key in a compacted channel. Otherwise as ``send``."""
+        return await self.send(Message.tombstone(key))
+
     async def send_many(
         self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
     ) -> list[Position]:

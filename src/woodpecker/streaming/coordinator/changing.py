@@ -1,7 +1,8 @@
-"""Changes to a channel that exists: more partitions, another retention age, other attributes.
+"""Changes to a channel that exists: more partitions, another age or policy, other attributes.
 
 The record of the first partition is written last. A change that is interrupted therefore looks as
-if it had not begun, and repeating it finishes it.
+if it had not begun, and repeating it finishes it. A policy deletes messages, so a change of policy
+is noted in that record first. If nobody repeats it, the coordinator sends the old policy again.
 """
 
 from __future__ import annotations
@@ -11,13 +12,17 @@ import logging
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
+from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
+from woodpecker.streaming.coordinator.policies import as_settings, send_policy
 from woodpecker.streaming.core import topic_attributes
+from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked, policy_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel
 
@@ -25,13 +30,19 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Changes:
-    """Carries out the changes of each channel one after the other."""
+    """Carries out the changes of each channel one after the other.
+
+    Attributes:
+        to_repair: the names of the channels for which an empty change should be applied.
+    """
 
     def __init__(self, records: StreamRecords, owners: Owners, partitions: Partitions) -> None:
+        self.to_repair: dict[str, None] = {}
         self._records = records
         self._owners = owners
         self._partitions = partitions
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._unsettled: set[str] = set()  # those whose running change may have sent a policy
 
     async def apply(self, request: ChangeChannel) -> VchannelRecord:
         """Change the channel, and repair a retention age that it must not have [C37].
@@ -39,7 +50,21 @@ class Changes:
         Raises: Refused: NOT_FOUND, INVALID, EXISTS; UNKNOWN: some of it was done. Unavailable.
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
-            return await self._apply(request)
+            try:
+                return await self._apply(request)
+            except (Refused, WoodpeckerError, asyncio.CancelledError):
+                if request.name in self._unsettled:
+                    self.to_repair[request.name] = None
+                raise
+            finally:
+                self._unsettled.discard(request.name)
+
+    async def repair(self, name: str) -> None:
+        """Undo an interrupted change of policy, and remove an age that breaks C37."""
+        record = (await self._records.load(VCHANNELS.key(name))).record
+        if record is not None and record.state in (Life.CREATING, Life.ACTIVE):
+            await self.apply(ChangeChannel(name=name))
+        del self.to_repair[name]
 
     async def _apply(self, request: ChangeChannel) -> VchannelRecord:
         key = VCHANNELS.key(request.name)
@@ -48,23 +73,28 @@ class Changes:
             raise no_channel(request.name)
         if record.topic:
             raise is_partition(record)
-        _, age_s = _changed(record, request)
+        request = as_settings(request, record)
+        attributes, age_s = _changed(record, request)
         count = await self._grow(record, request.partitions)
+        version = await self._set_policy(record, attributes, has_grown=count > record.partitions)
         names = (*dict(request.attributes), *request.without)
-        is_age_given = request.retention_age_s is not None
-        if is_age_given or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
+        is_age_due = request.retention_age_s is not None or record.is_policy_unsettled
+        if is_age_due or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
             partitions = await self._partitions.of(record)
             await in_waves(lambda one: self._keep(one, age_s), partitions, MADE_AT_ONCE)
             await self._tell_leader(record, age_s)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
-            if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
-                raise no_channel(request.name)
+            before = _still(record, before, version)
+            # An earlier release stored a size in a field of its own, which the setting replaces.
+            is_size_named = topic_attributes.PREFIX + RETENTION_BYTES in names
             return replace(
                 before,
                 partitions=max(before.partitions, count),
                 attributes=_changed(before, request)[0],
                 retention_age_s=age_s,
+                retention_bytes=None if is_size_named else before.retention_bytes,
+                is_policy_unsettled=False,
             )
 
         after = (await self._records.change(key, decide)).record
@@ -81,6 +111,33 @@ class Changes:
                 lambda one: self._tell_leader(one, one.retention_age_s), told, MADE_AT_ONCE
             )
         return after
+
+    async def _set_policy(
+        self, record: VchannelRecord, attributes: topic_attributes.Attributes, *, has_grown: bool
+    ) -> int:
+        """Send the policy to all partitions unless they have it, and return its version [C66]."""
+        wanted = policy_of(attributes)
+        is_missing = has_grown and wanted != DEFAULT_POLICY
+        if wanted == policy_of(record.attributes) and not (
+            is_missing or record.is_policy_unsettled
+        ):
+            return record.policy_version
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
+                raise no_channel(record.name)
+            if before.attributes != record.attributes:
+                raise _overtaken(record.name)
+            return replace(
+                before, policy_version=before.policy_version + 1, is_policy_unsettled=True
+            )
+
+        self._unsettled.add(record.name)
+        stored = await self._records.change(VCHANNELS.key(record.name), decide)
+        version = stored.record.policy_version
+        partitions = [*await self._partitions.of(record), record]
+        await send_policy(self._owners, partitions, policy_of(attributes, version))
+        return version
 
     async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:
         """Create the missing partitions, and return how many there are."""
@@ -124,13 +181,28 @@ class Changes:
 def _changed(
     record: VchannelRecord, request: ChangeChannel
 ) -> tuple[topic_attributes.Attributes, int | None]:
-    return topic_attributes.changed(
+    attributes, age_s = topic_attributes.changed(
         record.attributes,
         record.retention_age_s,
         given=request.attributes,
         without=request.without,
         new_age_s=request.retention_age_s,
     )
+    return marked(record.attributes, attributes, request.activate), age_s
+
+
+def _still(record: VchannelRecord, found: VchannelRecord | None, version: int) -> VchannelRecord:
+    """Return ``found`` unless the channel was deleted or another coordinator changed its policy."""
+    if found is None or found.vcid != record.vcid or found.state is not Life.ACTIVE:
+        raise no_channel(record.name)
+    if found.policy_version != version:
+        raise _overtaken(record.name)
+    return found
+
+
+def _overtaken(name: str) -> Refused:
+    text = f"another coordinator has changed channel {name!r} meanwhile: ask again"
+    return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def no_channel(name: str) -> Refused:

@@ -19,10 +19,17 @@ from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
+from woodpecker.streaming.coordinator.policies import (
+    allowed_by_level,
+    first_attributes,
+    send_policy,
+)
+from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
+from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
@@ -92,7 +99,6 @@ class ChannelManager:
             self._placing.spread,
         )
         self._changes = Changes(context.records, owners, self._partitions)
-        self._to_repair: dict[str, None] = {}
 
     @property
     def counts(self) -> Mapping[str, int]:
@@ -142,7 +148,8 @@ class ChannelManager:
             Unavailable: nothing was done.
         """
         _check_retention(request)
-        attributes, age_s = repaired(request.attributes, request.retention_age_s)
+        request = await allowed_by_level(self._records, request)
+        attributes, age_s = repaired(first_attributes(request), request.retention_age_s)
         request = replace(request, attributes=attributes, retention_age_s=age_s)
         if request.partitions != 1 or request.own_log or request.name.startswith("_"):
             await self._check_level()
@@ -190,7 +197,6 @@ class ChannelManager:
             pchannel=pchannel,
             state=Life.CREATING,
             retention_age_s=request.retention_age_s,
-            retention_bytes=request.retention_bytes,
             request=request.request,
             deletion="" if seen.record is None else seen.record.deletion,
             attributes=request.attributes,
@@ -267,7 +273,7 @@ class ChannelManager:
         Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
         await self._check_level()
-        return _told(await self._changes.apply(request))
+        return _told(await self._changes.apply(await allowed_by_level(self._records, request)))
 
     # --- finishing ---
 
@@ -289,6 +295,9 @@ class ChannelManager:
             if record.partitions > 1:
                 await self._make_partitions(name, seen)
             await self._append(record, "vc-create")
+            if (policy := policy_of(record.attributes)) != DEFAULT_POLICY:
+                others = await self._partitions.of(record) if record.partitions > 1 else ()
+                await send_policy(self._owners, [record, *others], policy)
             seen = await self._advance(name, seen, Life.ACTIVE)
         elif record is not None and record.state is Life.DELETING:
             if not record.topic:
@@ -366,8 +375,8 @@ class ChannelManager:
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
                 for name in list(self._unfinished):
                     self._jobs.start(f"finish channel {name}", self._finish_again(name))
-                for name in list(self._to_repair):
-                    self._jobs.start(f"repair channel {name}", self._repair(name))
+                for name in list(self._changes.to_repair):
+                    self._jobs.start(f"repair channel {name}", self._changes.repair(name))
         finally:
             await self._jobs.stop()
             await self._partitions.stop()
@@ -378,13 +387,14 @@ class ChannelManager:
         start_after = ""
         try:
             while page := await self._records.page(VCHANNELS, start_after=start_after):
-                for item in page:
-                    if item.record.state is not Life.DELETED:
-                        counts[item.record.pchannel] += 1
-                    if item.record.state in (Life.CREATING, Life.DELETING):
-                        self._unfinished[item.record.name] = None
-                    if needs_repair(item.record.attributes, item.record.retention_age_s):
-                        self._to_repair[item.record.name] = None
+                for record in (item.record for item in page):
+                    if record.state is not Life.DELETED:
+                        counts[record.pchannel] += 1
+                    if record.state in (Life.CREATING, Life.DELETING):
+                        self._unfinished[record.name] = None
+                    has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
+                    if has_wrong_age or record.is_policy_unsettled:
+                        self._changes.to_repair[record.name] = None
                 start_after = page[-1].record.name
                 # Yield, because an in-memory store never lets other tasks run.
                 await self._runtime.sleep_ms(0)
@@ -396,13 +406,6 @@ class ChannelManager:
 
     async def _finish_again(self, name: str) -> None:
         await self._finish(name, await self._records.load(VCHANNELS.key(name)))
-
-    async def _repair(self, name: str) -> None:
-        """Remove the retention age that an older version stored for a compacted topic [C37]."""
-        record = (await self._records.load(VCHANNELS.key(name))).record
-        if record is not None and record.state in (Life.CREATING, Life.ACTIVE):
-            await self._changes.apply(ChangeChannel(name=name))
-        del self._to_repair[name]
 
 
 class _Vcids:
@@ -439,14 +442,10 @@ def _same(request: Request[Reply], _term: int) -> Request[Reply]:
 
 
 def _check_retention(request: CreateChannel) -> None:
-    """Reject ``retention_bytes``, and an age below 1, which would expire every message at once."""
+    """Reject an age below 1, which would expire every message at once."""
     age_s = request.retention_age_s
     if age_s is not None and age_s < 1:
         raise _refused(ErrorCode.INVALID, f"retention_age_s is {age_s}: give at least 1, or none")
-    if request.retention_bytes is not None:
-        raise _refused(
-            ErrorCode.INVALID, "retention_bytes is not enforced yet: use retention_age_s"
-        )
 
 
 def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | None) -> None:
@@ -457,13 +456,14 @@ def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | N
 
 
 def _told(record: VchannelRecord) -> Channel:
+    size = policy_of(record.attributes).retention_bytes if record.attributes else None
     return Channel(
         name=record.name,
         vcid=record.vcid,
         pchannel=record.pchannel,
         state=record.state,
         retention_age_s=record.retention_age_s,
-        retention_bytes=record.retention_bytes,
+        retention_bytes=record.retention_bytes if size is None else size,
         attributes=record.attributes,
         partitions=record.partitions,
         topic=record.topic,

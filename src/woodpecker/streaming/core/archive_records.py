@@ -21,6 +21,7 @@ class Policy(Struct, frozen=True, array_like=True):
         compact: only the newest message of each key is kept.
         delete: age and size remove messages. It is false for ``cleanup.policy=compact`` alone.
         retention_bytes: the oldest messages are removed as long as this much remains.
+        version: counts the changes, so that a delayed one cannot undo a later one.
     """
 
     compact: bool = False
@@ -30,6 +31,7 @@ class Policy(Struct, frozen=True, array_like=True):
     max_compaction_lag_ms: int = NEVER_MS
     min_dirty_ratio: float = 0.5
     delete_retention_ms: int = 86_400_000
+    version: int = 0
 
 
 DEFAULT_POLICY = Policy()

@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.streaming.core.admission import Refuse, gone, open_txn
+from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
@@ -158,6 +159,16 @@ def judge_keep(fold: Fold, vcid: int, keep: Keep) -> Write | Written | Refuse:
     if known.retention_age_s == keep.retention_age_s:
         return _written(fold, Place(seq=-1))
     return Write(body=keep, vcid=vcid)
+
+
+def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Refuse:
+    """AppendControl vc-policy. An order that was delayed must not undo a later one [C66]."""
+    if vcid not in fold.vchannels:
+        return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+    known = fold.policies.of(vcid)
+    if known == policy or known.version > policy.version:
+        return _written(fold, Place(seq=-1))
+    return Write(body=SetPolicy(policy=policy), vcid=vcid)
 
 
 def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Written | Refuse:

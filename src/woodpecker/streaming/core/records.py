@@ -125,6 +125,9 @@ class VchannelRecord:
     partitions: int = 1  # in the record of partition 0
     own_log: bool = False  # each partition has a log for itself
     topic: str = ""  # in those of the others: its name
+    policy_version: int = 0  # raised before a policy is sent to the partitions
+    # The partitions may have another policy than the attributes ask for, until it is sent again.
+    is_policy_unsettled: bool = False
 
 
 MOST_PARTITIONS = 10_000  # of one topic

@@ -37,10 +37,14 @@ def age_of(retention_ms: str) -> int | None:
     return None if value == -1 else max(1, -(-min(value, LONG_MAX) // 1000))
 
 
+def policy_words(policy: str) -> set[str]:
+    """The words of a cleanup policy."""
+    return {word.strip().lower() for word in policy.split(",")}
+
+
 def is_compact_only(attributes: Iterable[tuple[str, str]]) -> bool:
     """Whether the cleanup policy names ``compact`` but not ``delete``."""
-    policy = dict(attributes).get(PREFIX + POLICY, "")
-    words = {word.strip().lower() for word in policy.split(",")}
+    words = policy_words(dict(attributes).get(PREFIX + POLICY, ""))
     return "compact" in words and "delete" not in words
 
 
@@ -104,7 +108,7 @@ def changed(
         if age_s and is_compact and named.isdisjoint((PREFIX + RETENTION, PREFIX + POLICY)):
             text = (
                 "this channel has cleanup.policy=compact, so age deletes nothing; to let messages "
-                f"expire, also set the attribute {PREFIX}{POLICY}=compact,delete"
+                f"expire, give compact too, or the attribute {PREFIX}{POLICY}=compact,delete"
             )
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if PREFIX + RETENTION not in named:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
+from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.orders import (
     Write,
     Written,
@@ -19,6 +21,7 @@ from woodpecker.streaming.core.orders import (
     judge_create,
     judge_delete,
     judge_keep,
+    judge_policy,
     judge_trim,
 )
 from woodpecker.streaming.core.quotas import CHECK_QUOTA
@@ -109,6 +112,8 @@ async def append_control(
         if refusal := leader.pressure_on(request.vcid).refusal:
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
+    if request.kind == "vc-policy":
+        await _await_level(leader)
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
         await leader.settled()
@@ -122,13 +127,27 @@ async def append_control(
         place = judged.place
         await leader.settled()
     else:
-        meta = await _written(leader, judged, request.payload)
+        payload = b"" if request.kind == "vc-policy" else request.payload
+        meta = await _written(leader, judged, payload)
         return requests.ControlWritten(
             position=Position(meta.seq, 0, meta.tick, meta.column.low, leader.term)
         )
     return requests.ControlWritten(
         position=Position(place.seq, 0, place.tick, place.low, leader.term)
     )
+
+
+async def _await_level(leader: PchannelLeader) -> None:
+    """Raise Refused unless the log may hold a policy, and this leader still serves it [C49]."""
+    try:
+        has_level = await leader.has_level(ARCHIVE)
+    except WoodpeckerError as error:
+        raise Refused(refusal_of(error)) from error
+    if leader.refusal is not None:
+        raise Refused(leader.refusal)
+    if not has_level:
+        text = f"a policy needs feature level {ARCHIVE}: run `woodpecker cluster upgrade`"
+        raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
@@ -170,6 +189,8 @@ def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | 
         case "vc-keep":
             keep = Keep(retention_age_s=request.retention_age_s)
             return judge_keep(fold, request.vcid, keep)
+        case "vc-policy":
+            return judge_policy(fold, request.vcid, decode_policy(request.payload))
         case "broadcast":
             broadcast = Broadcast(
                 id=request.broadcast_id,

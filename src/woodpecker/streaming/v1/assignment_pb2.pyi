@@ -136,7 +136,7 @@ class Channels(_message.Message):
     def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class CreateChannelRequest(_message.Message):
-    __slots__ = ("name", "request", "exist_ok", "pchannel", "retention_age_s", "retention_bytes", "attributes", "partitions", "own_log")
+    __slots__ = ("name", "request", "exist_ok", "pchannel", "retention_age_s", "retention_bytes", "attributes", "partitions", "own_log", "compact", "activate")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     EXIST_OK_FIELD_NUMBER: _ClassVar[int]
@@ -146,6 +146,8 @@ class CreateChannelRequest(_message.Message):
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_FIELD_NUMBER: _ClassVar[int]
+    ACTIVATE_FIELD_NUMBER: _ClassVar[int]
     name: str
     request: str
     exist_ok: bool
@@ -155,21 +157,29 @@ class CreateChannelRequest(_message.Message):
     attributes: _containers.RepeatedCompositeFieldContainer[Attribute]
     partitions: int
     own_log: bool
-    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ...) -> None: ...
+    compact: bool
+    activate: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ..., compact: bool = ..., activate: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ChangeChannelRequest(_message.Message):
-    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without")
+    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_S_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ACTIVATE_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     retention_age_s: int
     attributes: _containers.RepeatedCompositeFieldContainer[Attribute]
     without: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ...) -> None: ...
+    compact: bool
+    retention_bytes: int
+    activate: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DeleteChannelRequest(_message.Message):
     __slots__ = ("name", "request")

@@ -353,6 +353,8 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             attributes=(("team", "a"),),
             partitions=3,
             own_log=True,
+            compact=True,
+            activate=("delete.retention.ms",),
         ),
         _CHANNEL,
     ),
@@ -363,6 +365,9 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             retention_age_s=0,
             attributes=(("team", "b"),),
             without=("owner",),
+            compact=False,
+            retention_bytes=0,
+            activate=("delete.retention.ms",),
         ),
         requests.Channel(
             name="orders:1", vcid=6, pchannel="p1", topic="orders", epoch=2, own_log=True

@@ -75,9 +75,9 @@ async def test_a_retention_that_keeps_nothing_is_refused() -> None:
     world = await running()
     for wrong in (
         CreateChannel(name="a", request="r", retention_age_s=-1),
-        CreateChannel(name="a", request="r", retention_bytes=1 << 30),  # a promise nobody keeps
+        CreateChannel(name="a", request="r", retention_bytes=-1),
     ):
-        with pytest.raises(Refused, match=r"at least 1|not enforced yet") as refused:
+        with pytest.raises(Refused, match=r"at least 1|give a size") as refused:
             await world.ask(wrong)
         assert refused.value.refusal.kind is ErrorCode.INVALID
     assert (await world.ask(ListChannels())).channels == []

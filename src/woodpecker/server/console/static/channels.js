@@ -11,8 +11,14 @@ import { bytes, count, milliseconds, span } from "./text.js";
 export const channelLink = (name, part = "") =>
   `#/channels/${encodeURIComponent(name)}${part && `/${part}`}`;
 
-const kept = (channel) =>
-  channel.retention_age_s === null ? "forever" : `at least ${span(channel.retention_age_s * 1000)}`;
+function kept(channel) {
+  const limits = [
+    channel.retention_age_s !== null && `at least ${span(channel.retention_age_s * 1000)}`,
+    channel.retention_bytes !== null && `up to ${bytes(channel.retention_bytes)} per partition`,
+    channel.compact && "the newest of each key",
+  ];
+  return limits.filter(Boolean).join(", ") || "forever";
+}
 
 export const ChannelsPage = () => html`
   <${Listing}

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
-from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.frames import Batch, Messages
 from woodpecker.streaming.settings import StreamSettings
 
 MAX_PROPERTIES = 4096  # of one message
@@ -45,6 +45,21 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
                 f"properties of {size} bytes; allowed are {settings.properties_max_bytes} a message"
             )
     return None
+
+
+def missing_key(batch: Batch, settings: StreamSettings) -> Refusal | None:
+    """Return the refusal for a batch to a compacted channel if one of its messages has no key."""
+    messages = batch.messages
+    if not messages.payloads or (messages.keys and all(messages.keys)):
+        return None
+    # A large message is sent as a transaction of pieces, and only the first has the key.
+    is_later = batch.txn_number >= 0 and not batch.begin and len(messages) == 1
+    if is_later and (batch.join or len(messages.payloads[0]) >= settings.chunk_bytes):
+        return None
+    return _invalid(
+        "this channel is compacted, so every message needs a key; a message without one was "
+        "refused, together with those that were sent in the same batch"
+    )
 
 
 def batch_type(messages: Messages) -> str:

@@ -32,7 +32,7 @@ from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.read.outgoing_batches import cost_of
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
-from woodpecker.streaming.node.write.columns import batch_type, headers_of, problem_of
+from woodpecker.streaming.node.write.columns import batch_type, headers_of, missing_key, problem_of
 from woodpecker.streaming.ports import Stream
 
 # The limit for one stream's unanswered requests, and separately for its unsent responses.
@@ -248,6 +248,8 @@ class Production:
             return
         asked = _asked(batch, session, size)
         sequencer = leader.sequencer
+        if batch.vcid in sequencer.fold.policies and sequencer.fold.policies[batch.vcid].compact:
+            malformed = malformed or missing_key(batch, leader.settings)
         judged = judge(
             sequencer.fold,
             asked,

@@ -1,0 +1,110 @@
+"""``woodpecker cluster upgrade``, which raises the feature level and activates stored settings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import with_admin
+from woodpecker.core.text import one_line
+from woodpecker.errors import InvalidRequest, NotFound
+
+if TYPE_CHECKING:
+    from woodpecker.client.client import Client
+    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+Settings = dict[str, dict[str, str]]  # by topic
+
+
+def upgrade(
+    ctx: typer.Context,
+    apply_stored_settings: Annotated[
+        bool,
+        typer.Option(
+            "--apply-stored-settings",
+            help="also apply the topic settings that were stored but ignored; this may delete messages",
+        ),
+    ] = False,
+) -> None:
+    """Let members write what this version knows, once all run it. Older versions can no longer open the store then."""
+    session: Session = ctx.obj
+    level, inactive = session.with_client(_raise_level)
+    lines = [f"the store is at feature level {level}"]
+    applied: Settings = {}
+    if inactive and apply_stored_settings:
+        applied, inactive = with_admin(session, lambda admin: _activate(admin, inactive)), {}
+        lines += ["these settings are applied now:", *_listed(applied)]
+    elif inactive:
+        lines += [
+            "these settings were stored but never applied, and they stay inactive:",
+            *_listed(inactive),
+            "this command applies them, which may delete messages:",
+            "  woodpecker cluster upgrade --apply-stored-settings",
+        ]
+    facts = {"features": level, "inactive_settings": inactive, "applied_settings": applied}
+    session.report(facts, "\n".join(lines))
+
+
+async def _raise_level(client: Client) -> tuple[int, Settings]:
+    """Return the new level and the inactive settings."""
+    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.streaming.core.refusals import Refused
+    from woodpecker.streaming.metadata.features import raise_level
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+    env = client.environment
+    journals = [each.record for each in await NodeRecords(env.catalog.store, env.runtime).all()]
+    old = [record.node for record in journals if record.is_up and not record.beat_ms]
+    if old:
+        raise InvalidRequest(
+            f"journals {', '.join(old)} are of an older version: upgrade or forget them first"
+        )
+    records = StreamRecords(env.catalog.store, env.runtime)
+    try:
+        level = (await raise_level(records)).level
+    except Refused as error:
+        raise InvalidRequest(error.refusal.message) from None
+    return level, await _inactive(records)
+
+
+async def _inactive(records: StreamRecords) -> Settings:
+    from woodpecker.kafka.topic_settings import inactive_settings
+    from woodpecker.streaming.codec.records import VCHANNELS
+    from woodpecker.streaming.core.records import Life
+
+    found: Settings = {}
+    start_after = ""
+    while page := await records.page(VCHANNELS, start_after=start_after):
+        for record in (item.record for item in page):
+            if record.state is Life.ACTIVE and (settings := inactive_settings(record)):
+                found[record.name] = settings
+        start_after = page[-1].record.name
+    return found
+
+
+async def _activate(admin: AdminClient, inactive: Settings) -> Settings:
+    """Set the settings again, and return those of the topics that still exist."""
+    from woodpecker.kafka.topic_settings import attributes_of
+    from woodpecker.streaming.requests import ChangeChannel
+
+    applied: Settings = {}
+    for name, settings in inactive.items():
+        request = ChangeChannel(
+            name=name, attributes=attributes_of(settings), activate=tuple(settings)
+        )
+        try:
+            await admin.ask(request, f"apply the settings of topic {name!r}")
+        except NotFound:
+            continue
+        applied[name] = settings
+    return applied
+
+
+def _listed(settings: Settings) -> list[str]:
+    return [
+        one_line(f"  {topic}: " + " ".join(f"{name}={value}" for name, value in each.items()))
+        for topic, each in settings.items()
+    ]

@@ -1,0 +1,86 @@
+"""The options that say what a channel keeps, and how they are sent to the coordinator."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.core import topic_policy
+from woodpecker.streaming.core.topic_attributes import LONG_MAX, PREFIX, Attributes
+from woodpecker.streaming.requests import Channel as ChannelInfo
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Compaction:
+    """The settings of a compacted channel. None leaves one as it is, or at its default.
+
+    Attributes:
+        min_lag_ms: a message is not removed until its replacement is this old. The default is 0.
+        max_lag_ms: a message waits at most this long for a compaction. 0, the default, is no limit.
+        min_dirty_ratio: compaction starts when this share of the bytes is new. The default is 0.5.
+        delete_retention_ms: how long a tombstone stays after the older values of its key have been
+            removed. The default is one day.
+    """
+
+    min_lag_ms: int | None = None
+    max_lag_ms: int | None = None
+    min_dirty_ratio: float | None = None
+    delete_retention_ms: int | None = None
+
+    def __post_init__(self) -> None:
+        for name in ("min_lag_ms", "max_lag_ms", "delete_retention_ms"):
+            checked_amount(name, getattr(self, name))
+        ratio = self.min_dirty_ratio
+        if ratio is not None and not (type(ratio) in (int, float) and 0 <= ratio <= 1):
+            raise InvalidRequest(f"min_dirty_ratio={ratio!r}: give a number from 0 to 1")
+
+
+def checked_amount(name: str, value: object) -> int | None:
+    """Return a size or duration. Raises: InvalidRequest: it is neither None nor a whole number."""
+    if value is None or (type(value) is int and 0 <= value <= LONG_MAX):
+        return value
+    raise InvalidRequest(f"{name}={value!r}: give a whole number from 0 to {LONG_MAX}")
+
+
+def settings_in(compact: object) -> dict[str, str]:
+    """Return the topic settings that the option ``compact`` names. Raises: InvalidRequest."""
+    if compact is None or isinstance(compact, bool):
+        return {}
+    if not isinstance(compact, Compaction):
+        raise InvalidRequest(f"compact={compact!r}: give True, False or a Compaction(...)")
+    values = {
+        topic_policy.MIN_LAG: compact.min_lag_ms,
+        topic_policy.MAX_LAG: LONG_MAX if compact.max_lag_ms == 0 else compact.max_lag_ms,
+        topic_policy.DIRTY_RATIO: compact.min_dirty_ratio,
+        topic_policy.DELETE_RETENTION: compact.delete_retention_ms,
+    }
+    return {name: str(value) for name, value in values.items() if value is not None}
+
+
+def as_attributes(settings: dict[str, str]) -> Attributes:
+    """Return the attributes in which these settings are stored."""
+    return tuple((PREFIX + name, value) for name, value in settings.items())
+
+
+def compaction_of(info: ChannelInfo) -> Compaction | None:
+    """Return the settings by which a channel is compacted, or None if it is not."""
+    policy = topic_policy.policy_of(info.attributes)
+    if not policy.compact:
+        return None
+    return Compaction(
+        min_lag_ms=policy.min_compaction_lag_ms,
+        max_lag_ms=0 if policy.max_compaction_lag_ms == LONG_MAX else policy.max_compaction_lag_ms,
+        min_dirty_ratio=policy.min_dirty_ratio,
+        delete_retention_ms=policy.delete_retention_ms,
+    )
+
+
+def check_applied(info: ChannelInfo, compact: object, retention_bytes: int | None) -> None:
+    """Raise InvalidRequest if the coordinator is so old that it ignored an option."""
+    policy = topic_policy.policy_of(info.attributes)
+    if (compact and not policy.compact) or (retention_bytes and policy.retention_bytes is None):
+        name = "compact" if compact else "retention_bytes"
+        raise InvalidRequest(
+            f"channel {info.name!r} exists, but the service is too old to apply {name}: upgrade its "
+            "members, run `woodpecker cluster upgrade`, and alter the channel"
+        )

@@ -1,0 +1,94 @@
+"""Brings the policy of a topic into the logs of its partitions [C66]."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TypeVar
+
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.codec.policy import encode_policy
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE
+from woodpecker.streaming.core.archive_records import Policy
+from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.topic_attributes import PREFIX, Attributes
+from woodpecker.streaming.core.topic_policy import Options, marked, settings_for
+from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel
+
+Request = TypeVar("Request", CreateChannel, ChangeChannel)
+
+
+async def allowed_by_level(records: StreamRecords, request: Request) -> Request:
+    """Return the request as far as the store's feature level allows it.
+
+    Below level 3, Kafka's settings are stored without being activated, because applications such as
+    Kafka Streams cannot start if their compacted topics are refused.
+
+    Raises: Refused: INVALID: the request has a native option that cannot be applied. Unavailable.
+    """
+    if request.retention_bytes is not None and request.retention_bytes < 0:
+        raise _invalid(f"retention_bytes is {request.retention_bytes}: give a size, or 0 for none")
+    native = [name for name in ("compact", "retention_bytes") if getattr(request, name)]
+    if not (native or request.activate) or await find_level(records) >= ARCHIVE:
+        return request
+    if native:
+        raise _invalid(
+            f"{native[0]} needs feature level {ARCHIVE}: raise it with `woodpecker cluster upgrade` "
+            "once all members are new"
+        )
+    return replace(request, activate=())
+
+
+def first_attributes(request: CreateChannel) -> Attributes:
+    """Return the attributes of a new channel, including the settings for its native options."""
+    options = Options(
+        compact=request.compact or None,
+        retention_bytes=request.retention_bytes or None,
+        retention_age_s=request.retention_age_s,
+    )
+    settings = settings_for(options, request.attributes, None)
+    after = dict(request.attributes) | {PREFIX + name: value for name, value in settings.items()}
+    kept = tuple((name, value) for name, value in after.items() if value is not None)
+    return marked((), kept, (*request.activate, *settings))
+
+
+def as_settings(request: ChangeChannel, record: VchannelRecord) -> ChangeChannel:
+    """Return the change with its native options turned into settings. Raises: Refused: INVALID."""
+    options = Options(
+        compact=request.compact,
+        retention_bytes=request.retention_bytes,
+        retention_age_s=request.retention_age_s,
+    )
+    settings = settings_for(options, record.attributes, record.retention_age_s)
+    given = [(PREFIX + name, value) for name, value in settings.items() if value is not None]
+    gone = [PREFIX + name for name, value in settings.items() if value is None]
+    return replace(
+        request,
+        attributes=(*request.attributes, *given),
+        without=(*request.without, *gone),
+        activate=(*request.activate, *settings),
+    )
+
+
+async def send_policy(owners: Owners, partitions: Iterable[VchannelRecord], policy: Policy) -> None:
+    """Wait until the policy is durable in every partition. Raises: Refused."""
+    payload = encode_policy(policy)
+
+    async def send(one: VchannelRecord) -> None:
+        def make(term: int) -> AppendControl:
+            return AppendControl(
+                pchannel=one.pchannel, term=term, kind="vc-policy", vcid=one.vcid, payload=payload
+            )
+
+        await owners.call(one.pchannel, make)
+
+    await in_waves(send, partitions, MADE_AT_ONCE)
+
+
+def _invalid(text: str) -> Refused:
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
