@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import ssl
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Self
 
 from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
-from woodpecker.kafka.client import KafkaClient, Login, connect
+from woodpecker.kafka.admin import Address, Admin, error_name
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_in
 from woodpecker.kafka.ports import READ_COMMITTED
 from woodpecker.kafka.wire.errors import Error
@@ -36,7 +33,6 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsTopic,
 )
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.runtime.runtime import Runtime, SystemRuntime
 
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
@@ -50,7 +46,6 @@ NO_TOPIC = (
 )
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
-Address = tuple[str, int]
 Place = tuple[str, int]  # topic, partition
 Leaders = dict[Place, Address | None]
 
@@ -97,53 +92,11 @@ class GroupFacts:
         )
 
 
-class GroupAdmin:
+class GroupAdmin(Admin):
     """Lists, describes, resets and deletes consumer groups. Use it in ``async with``.
 
     Every method can raise Unavailable.
-
-    Args:
-        brokers: Bootstrap addresses, of which one must be reachable.
-        logins: The logins to try, in order, at each broker.
     """
-
-    def __init__(
-        self,
-        brokers: Sequence[Address],
-        *,
-        tls: ssl.SSLContext | None = None,
-        runtime: Runtime | None = None,
-        logins: Sequence[Login] = (),
-    ) -> None:
-        self._logins = logins
-        self._brokers = list(brokers)
-        self._tls = tls
-        self._runtime = runtime or SystemRuntime()
-        self._stack = AsyncExitStack()
-        self._clients: dict[Address, KafkaClient] = {}
-
-    async def __aenter__(self) -> Self:
-        """Discover all brokers. Raise InvalidRequest if no login is accepted."""
-        try:
-            await self._find_brokers()
-        except BaseException:
-            await self._stack.aclose()
-            raise
-        return self
-
-    async def _find_brokers(self) -> None:
-        for broker in self._brokers:
-            try:
-                answer = await self._ask(broker, MetadataRequest(topics=[]))
-            except Unavailable:
-                if broker == self._brokers[-1]:
-                    raise
-                continue
-            self._brokers = [(one.host, one.port) for one in answer.brokers]
-            break
-
-    async def __aexit__(self, *exc: object) -> None:
-        await self._stack.aclose()
 
     async def all(self) -> Sequence[GroupFacts]:
         """Describe all groups, ordered by name."""
@@ -250,13 +203,6 @@ class GroupAdmin:
         (found,) = (await self._ask(home, DescribeGroupsRequest(groups=[group]))).groups
         _check(found.error_code, group)
         return found
-
-    async def _ask(self, broker: Address, request: Any) -> Any:  # noqa: ANN401  any message
-        if broker not in self._clients:
-            self._clients[broker] = await connect(
-                self._stack, broker, self._logins, self._runtime, self._tls
-            )
-        return await self._clients[broker].ask(request)
 
     async def _home(self, group: str) -> Address:
         answer = await self._ask(self._brokers[0], FindCoordinatorRequest(key=group))
@@ -414,11 +360,4 @@ def _check(code: int, what: str) -> None:
             f"this user may not do that to group {what!r}: it takes a grant to read the group's topics, "
             "and its name if another user was granted that; see `woodpecker user grant`"
         )
-    raise Unavailable(f"{what!r}: the broker answered {_name(code)}; try again")
-
-
-def _name(code: int) -> str:
-    try:
-        return Error(code).name
-    except ValueError:
-        return f"error {code}"
+    raise Unavailable(f"{what!r}: the broker answered {error_name(code)}; try again")

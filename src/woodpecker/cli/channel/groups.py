@@ -4,31 +4,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
 from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table
-from woodpecker.cli.common.session import Session, run
+from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.client import Login
     from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, Place
 
 T = TypeVar("T")
 
 GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="name of the group")]
-Brokers = Annotated[
-    str | None,
-    typer.Option(
-        "--kafka",
-        metavar="HOST:PORT",
-        help="where Kafka's clients are served (default: what the store has on record)",
-    ),
-]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -133,60 +124,9 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
 def _with_admin(
     session: Session, kafka: str | None, work: Callable[[GroupAdmin], Awaitable[T]]
 ) -> T:
-    async def main() -> T:
-        from woodpecker.kafka.group_admin import GroupAdmin
-        from woodpecker.rpc.credentials import parse_address
-        from woodpecker.rpc.tls import client_context
+    from woodpecker.kafka.group_admin import GroupAdmin
 
-        brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
-        tls, logins = client_context(session.access), await _logins(session)
-        async with GroupAdmin(brokers, tls=tls, logins=logins) as admin:
-            return await work(admin)
-
-    return run(main())
-
-
-async def _logins(session: Session) -> list[Login]:
-    """With the key or secret that was given, or else with the secrets in the store, if there is one."""
-    from woodpecker.app.streaming import access_of
-    from woodpecker.errors import WoodpeckerError
-    from woodpecker.kafka.client import logins_of
-    from woodpecker.rpc.keyring import Keyring
-
-    keyring = Keyring(session.access)
-    if not keyring.key and not keyring.given:
-        # --kafka needs no store. If the broker wants a login, its refusal says what to give.
-        with suppress(WoodpeckerError):
-            async with session.connect(reads=True) as store:
-                keyring.keep((await access_of(store).load()).secrets)
-    return logins_of(keyring.key, keyring.all)
-
-
-async def _on_record(session: Session) -> list[tuple[str, int]]:
-    """Raises: Unavailable: Kafka's clients were never served. InvalidRequest: the store is a copy."""
-    from woodpecker.app.streaming import kafka_addresses, make_dialer
-    from woodpecker.cli.common.stream_session import way_from_store
-    from woodpecker.errors import Unavailable
-    from woodpecker.streaming.store_proof import of_other_stores
-
-    async with session.connect(reads=True) as store:
-        env = store.environment
-        members = await kafka_addresses(store)
-        if members:
-            # A copy of a store names the original's members, even once it has members of its own.
-            _, access = await way_from_store(store, session.access)
-            dialer = make_dialer(env.runtime, access)
-            try:
-                for address in await of_other_stores(dialer, env.catalog.store, members):
-                    del members[address]
-            finally:
-                await dialer.close()
-    found = [address for addresses in members.values() for address in addresses]
-    if not found:
-        raise Unavailable(
-            f"Kafka's clients are not served on {session.store}: see `woodpecker up --kafka`"
-        )
-    return found
+    return with_kafka_admin(session, kafka, GroupAdmin, work)
 
 
 def _facts(found: GroupFacts) -> dict[str, Any]:

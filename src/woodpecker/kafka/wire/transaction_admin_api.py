@@ -6,6 +6,14 @@ from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import Int16, Int32, Int64, Text, message, since
 
+LIST_TRANSACTIONS = 66
+# Kafka's names for the states of a transactional id. The last two never occur here.
+EMPTY, ONGOING = "Empty", "Ongoing"
+PREPARE_COMMIT, PREPARE_ABORT = "PrepareCommit", "PrepareAbort"
+COMPLETE_COMMIT, COMPLETE_ABORT = "CompleteCommit", "CompleteAbort"
+UNFINISHED = (ONGOING, PREPARE_COMMIT, PREPARE_ABORT)
+STATES = (EMPTY, *UNFINISHED, COMPLETE_COMMIT, COMPLETE_ABORT, "Dead", "PrepareEpochFence")
+
 
 @message
 class ListTransactionsRequest:
