@@ -58,7 +58,9 @@ def start_of(member, vcid=VCID):
     return fold.vchannels[vcid].trim_before, fold.offsets[vcid].start
 
 
-@pytest.mark.parametrize("small", [{}, {"archive_object_bytes": 1}, {"assembly_bytes": 1}])
+@pytest.mark.parametrize(
+    "small", [{}, {"archive_object_bytes": 1}, {"assembly_bytes": 1}, {"tail_bytes": 1}]
+)
 @on_virtual_time
 async def test_slices_hold_what_a_consumer_was_given(small):
     async with shared_log(**small) as (cluster, member, producing):
@@ -96,6 +98,17 @@ async def test_young_messages_wait_and_an_idle_archive_makes_no_request():
         before = len(member.site.on_objects.requests)
         await asyncio.sleep(200)
         assert len(member.site.on_objects.requests) == before
+
+
+@on_virtual_time
+async def test_a_round_reads_no_block_that_the_tail_buffer_still_has():
+    async with shared_log() as (_, member, producing):
+        await producing.put(b"a")
+        before = len(member.site.on_objects.requests)
+        await copied(member)
+        asked = [str(one) for one in member.site.on_objects.requests[before:]]
+        assert [one for one in asked if "get" in one and "/archive/" not in one] == []
+        assert [one for one in asked if "get" in one] != []
 
 
 @on_virtual_time

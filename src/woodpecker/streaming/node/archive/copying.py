@@ -18,8 +18,9 @@ from woodpecker.streaming.node.archive.pace import Pace
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
+from woodpecker.streaming.node.read.tail import Tail
 
-BATCHES_A_STEP = 100
+BATCHES_A_STEP, BYTES_A_STEP = 100, 1 << 20
 
 
 def copy_limit(leader: PchannelLeader, vcid: int) -> int:
@@ -36,14 +37,22 @@ async def batches_of(
 ) -> AsyncGenerator[list[LogBatch], None]:
     """Yield the batches that begin in a range of the log, a few at a time, and rest in between.
 
-    This bypasses the cache of runs, which belongs to consumers.
+    They come from the tail buffer for as long as it has them, which saves a request for each block
+    of the log. The cache of runs is bypassed, because it belongs to consumers.
 
     Raises: OutOfRange if the log was trimmed; Corrupt, Unavailable.
     """
+    pace.start()
+    while begin < end and (step := _from_tail(leader.tail, begin, end)):
+        begin = step[-1].meta.end
+        yield step
+        await pace.rest()
+    if begin >= end:
+        return
     async with leader.log.read_batches(begin, end, follow=True) as blocks:
         async for block in blocks:
             pace.start()
-            step: list[LogBatch] = []
+            step = []
             for batch in pieces_of(block, leader.name):
                 if batch.meta.seq >= begin:
                     step.append(batch)
@@ -53,6 +62,21 @@ async def batches_of(
                     step = []
             yield step
             await pace.rest()
+
+
+def _from_tail(tail: Tail, begin: int, end: int) -> list[LogBatch]:
+    """Return the next few batches of a range, or none if the tail buffer no longer has them."""
+    step: list[LogBatch] = []
+    number, size_bytes = tail.attach(begin), 0
+    while number is not None and len(step) < BATCHES_A_STEP and size_bytes < BYTES_A_STEP:
+        slot = tail.read(number)
+        if slot is None or (slot.meta is not None and slot.meta.seq >= end):
+            break
+        if isinstance(slot.content, LogBatch) and slot.content.meta.seq >= begin:
+            step.append(slot.content)
+            size_bytes += slot.size_bytes
+        number = slot.number + 1
+    return step
 
 
 async def count_older(
