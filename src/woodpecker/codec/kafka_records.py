@@ -354,12 +354,11 @@ def _read_keyed(data: bytes, begin: int) -> KeyedRecord:
 
 
 def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1) -> bytes:
-    """Build an uncompressed batch from records with consecutive offsets."""
+    """Build an uncompressed batch from records in the order of their offsets."""
     first_ms = records[0].time_ms
     newest_ms = max(record.time_ms for record in records)
-    covered = bytearray(
-        _COVERED.pack(0, len(records) - 1, first_ms, newest_ms, -1, -1, -1, len(records))
-    )
+    last_delta = max(records[-1].offset_delta, len(records) - 1)
+    covered = bytearray(_COVERED.pack(0, last_delta, first_ms, newest_ms, -1, -1, -1, len(records)))
     for record in records:
         _write_record(covered, record, first_ms)
     length = _CRC_FROM - _LENGTH_FROM + len(covered)

@@ -3,6 +3,9 @@
 Partitions share a log, and the runs that are read from it are cached only briefly. If each partition
 advanced at its own pace, they would drift apart and each would read the log for itself. So a
 partition that is a little ahead of another gets no records until that one has come close.
+
+Partitions that are read from the archive share nothing. A Fetch waits only briefly for them, and then
+just starts the reads of the others, so that those run side by side.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from bisect import bisect_left, insort
 TOGETHER_RUNS, INDEPENDENT_RUNS = 4, 64
 # After this many requests a partition stops waiting, because the client may be stuck on the other.
 MOST_WAITS = 256
+SLICE_WAIT_MS = 20.0  # after this long, a Fetch begins no further wait for a slice
 
 
 class CatchUpPace:
@@ -26,11 +30,19 @@ class CatchUpPace:
         # For each vcid, the number of consecutive requests in which it was ahead.
         self._waits: dict[int, int] = {}
         self._earlier_waits: dict[int, int] = {}
+        self._first_slice_ms: float | None = None
 
     def begin_fetch(self) -> None:
         """Forget the partitions that the previous request did not read from the log."""
         self._earlier_places, self._places = self._places, {}
         self._earlier_waits, self._waits = self._waits, {}
+        self._first_slice_ms = None
+
+    def may_wait_for_slice(self, now_ms: float) -> bool:
+        """Return whether a partition may wait for the archive. The first one of a Fetch always may."""
+        if self._first_slice_ms is None:
+            self._first_slice_ms = now_ms
+        return now_ms - self._first_slice_ms < SLICE_WAIT_MS
 
     def may_read(self, log: str, vcid: int, seq: int, run_seqs: int) -> bool:
         """Return whether a partition may read the log at ``seq`` now. A run has ``run_seqs`` seqs."""

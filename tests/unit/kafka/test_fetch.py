@@ -241,9 +241,9 @@ async def test_retention_and_its_changes_move_the_log_start():
 
 @on_virtual_time
 async def test_partitions_of_one_log_share_the_search_for_what_has_expired(monkeypatch):
-    searched, real = [], log_state.kept_from
+    searched, real = [], log_state.seq_at
     monkeypatch.setattr(
-        log_state, "kept_from", lambda leader, one: searched.append(leader) or real(leader, one)
+        log_state, "seq_at", lambda leader, one: searched.append(leader) or real(leader, one)
     )
     async with a_service() as service:
         client = await idle_consumer(service, 16, {"retention.ms": "600000"})

@@ -13,8 +13,18 @@ from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.unpacking import TYPE_HEADER
 
 
-def batch_of(messages: Messages, *, offset: int, ticks: Sequence[int], leader_epoch: int) -> bytes:
+def batch_of(
+    messages: Messages,
+    *,
+    offset: int,
+    ticks: Sequence[int],
+    leader_epoch: int,
+    deltas: Sequence[int] = (),
+) -> bytes:
     """Pack messages into one batch. ``ticks`` has the time of each in microseconds.
+
+    Args:
+        deltas: The distance of each message from ``offset``, if compaction has left gaps.
 
     Raises:
         Corrupt: The ``kafka`` extra is not installed.
@@ -28,5 +38,6 @@ def batch_of(messages: Messages, *, offset: int, ticks: Sequence[int], leader_ep
         if messages.types and messages.types[index]:
             headers = (*headers, (TYPE_HEADER, messages.types[index].encode()))
         key = messages.keys[index] if messages.keys else b""
-        records.append(Record(index, ticks[index] // 1000, key or None, value, headers))
+        delta = deltas[index] if deltas else index
+        records.append(Record(delta, ticks[index] // 1000, key or None, value, headers))
     return pack(records, base_offset=offset, leader_epoch=leader_epoch)

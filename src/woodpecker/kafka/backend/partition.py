@@ -9,6 +9,7 @@ from typing import TypeVar
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
+from woodpecker.kafka.backend.archive_fetcher import ArchiveFetcher
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.offset_locator import OffsetLocator
@@ -30,11 +31,13 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.isolation import last_stable
+from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
 from woodpecker.streaming.node.leader import PchannelLeader
 
 UNBOUNDED_MS = float("inf")
+TRIES = 3  # of a request under which the log is trimmed
 
 T = TypeVar("T")
 
@@ -63,6 +66,7 @@ class LedPartition:
         self._view = View(leader, vcid)
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
+        self._archived = ArchiveFetcher(leader, vcid, epoch_base)
         self._locator = OffsetLocator(leader, vcid, self._fetcher, log)
         self._configured = -1
 
@@ -113,29 +117,30 @@ class LedPartition:
         *, committed: bool = False,
     ) -> Fetched:  # fmt: skip
         """Return batches, starting with the first at or after ``offset``. Raises: Refused."""
-        self._check()
-        try:
-            start = await self._locator.start(offset)
+        return await self._as_leader(
+            lambda: self._fetch(offset, max_bytes, wait_ms, pace, committed=committed)
+        )
+
+    async def _fetch(
+        self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None,
+        *, committed: bool,
+    ) -> Fetched:  # fmt: skip
+        start = await self._locator.start(offset)
+        if not start <= offset <= self._view.end:
+            await self._prove()
             if not start <= offset <= self._view.end:
-                await self._prove()
-                if not start <= offset <= self._view.end:
-                    text = f"offset {offset} is not in {start} to {self._view.end}"
-                    raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
-            found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
-            if committed:
-                found.end = self._stable(start)
-            if not await self._fetcher.at_tail(found) and not found.batches:
-                await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
-            self._leader.counts.delivered(sum(batch.count for batch in found.batches))
-            found.finish()
-            if not found.batches:
-                self._leader.check_ownership_if_stale()
-        except OutOfRange as error:
-            raise refused(self._leader.trimmed(-1, error)) from error
-        except refusals.Refused as error:
-            raise refused(error.refusal) from error
-        except WoodpeckerError as error:
-            raise refused_by(error) from error
+                text = f"offset {offset} is not in {start} to {self._view.end}"
+                raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
+        found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
+        if committed:
+            found.end = self._stable(start)
+        needs_log = offset >= self._archived.end or await self._from_archive(found, pace)
+        if needs_log and not await self._fetcher.at_tail(found) and not found.batches:
+            await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
+        self._leader.counts.delivered(sum(batch.count for batch in found.batches))
+        found.finish()
+        if not found.batches:
+            self._leader.check_ownership_if_stale()
         first_open = self._first_open(start)
         return Fetched(
             batches=found.batches, start=start, end=self._view.end, first_open=first_open
@@ -151,6 +156,11 @@ class LedPartition:
     def _stable(self, start: int) -> int:
         first_open = self._first_open(start)
         return self._view.end if first_open is None else first_open
+
+    async def _from_archive(self, found: Found, pace: CatchUpPace | None) -> bool:
+        """Add batches from the slices, and return whether there was only a gap up to their end."""
+        waits = pace is None or pace.may_wait_for_slice(self._leader.runtime.monotonic_ms())
+        return await self._archived.fill(found, waits=waits) and not found.batches
 
     async def _from_log(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
         place = await self._locator.of_offset(found.next)
@@ -189,10 +199,20 @@ class LedPartition:
     # --- internals ---
 
     async def _as_leader(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run ``work`` if this node still leads, and translate its errors into Refused."""
+        """Run ``work`` if this node still leads, and translate its errors into Refused.
+
+        If the log is trimmed under it, it is run again, because the archive may have it all [C58].
+        """
         self._check()
         try:
+            for _ in range(TRIES - 1):
+                try:
+                    return await work()
+                except OutOfRange as error:
+                    self._leader.trimmed(-1, error)
             return await work()
+        except OutOfRange as error:
+            raise refused(self._leader.trimmed(-1, error)) from error
         except refusals.Refused as error:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
@@ -202,18 +222,27 @@ class LedPartition:
         start = await self._locator.start()
         end = self._stable(start) if committed else self._view.end
         found = Found(next=start, max_bytes=1, end=end, is_committed=committed)
-        place = await self._locator.of_time(time_ms)
+        place: Place | None = None
         while found.next < end:
             found.batches.clear()
-            place = await self._fetcher.from_log(found, place, UNBOUNDED_MS)
+            is_in_log = found.next >= self._archived.end
+            if not is_in_log:
+                await self._archived.fill(found, time_ms=time_ms)
+                found.skip_to(await self._locator.start())
+                place = None
+            elif place is None:
+                place = await self._locator.of_time(time_ms)
+                continue
+            else:
+                place = await self._fetcher.from_log(found, place, UNBOUNDED_MS)
             for batch in found.batches:
                 for delta, created_ms in _times_in(batch):
                     offset = batch.base_offset + delta
-                    if created_ms >= time_ms and offset >= await self._locator.start():
+                    if created_ms >= time_ms and offset >= await self._locator.start(offset):
                         return TimedOffset(
                             offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
                         )
-            if not found.batches:
+            if is_in_log and not found.batches:
                 break
         # A newer leader may have such a record, so prove ownership before denying it [C7].
         await self._leader.prove()

@@ -42,6 +42,7 @@ from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
+from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.sequencer import ClockReading, Sequencer, moved
@@ -140,6 +141,7 @@ class PchannelLeader:
         self.tail = context.budget.open(fold.next_seq, lambda: writer.visible)
         self.runs = Runs(log, runtime, context.budget)
         self.archive = ArchiveStore(log, self.sequencer, runtime, settings, start)
+        self.slices = Slices(self.archive, fold, runtime, context.budget, self.prove)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
         self.listeners = TailListeners()
@@ -250,11 +252,13 @@ class PchannelLeader:
         self.counts.hide()
         self.tail.close()
         await self.runs.close()
+        await self.slices.close()
 
     @property
     def memory_bytes(self) -> int:
         """The approximate size of the messages that this leader holds in memory."""
-        return self.tail.size_bytes + self.runs.size_bytes + self.sequencer.queued_bytes
+        read_bytes = self.runs.size_bytes + self.slices.size_bytes
+        return self.tail.size_bytes + read_bytes + self.sequencer.queued_bytes
 
     # --- connected streams ---
 

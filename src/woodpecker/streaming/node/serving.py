@@ -11,6 +11,7 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.runs import Runs
+from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.node.upkeep.metrics import Counts
@@ -26,11 +27,12 @@ class Serving(Protocol):
     sequencer: Sequencer
     tail: Tail
     runs: Runs
+    slices: Slices
     isolation: Isolation
     runtime: Runtime
     settings: StreamSettings
     counts: Counts
-    earliest: int  # the first readable seq, as far as the leader knows
+    earliest: int  # the log's first seq, as far as the leader knows; channels may begin earlier
 
     @property
     def position(self) -> Position:

@@ -307,8 +307,9 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
         before = len(member.site.on_objects.requests)
         await asyncio.sleep(600)
         assert len(member.site.on_objects.requests) == before, "old and gone: nobody looks any more"
+        start = member.leader.sequencer.fold.vchannels[8].trim_before
         refused = await (await Consuming(cluster, member).open()).subscribe(
-            1, vcid=8, start=Start(form=StartForm.SEQ, value=earliest - 1)
+            1, vcid=8, start=Start(form=StartForm.SEQ, value=start - 1)
         )
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         new = await cluster.node("n2")

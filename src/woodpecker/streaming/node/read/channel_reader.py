@@ -1,24 +1,29 @@
 """Reads one channel out of its pchannel, for native consumers and for Kafka's Fetch.
 
-Recent batches come from the tail buffer, and older ones from the log. This module chooses the
-source, skips other channels, and assembles batches into deliveries. What to send, and when, is left
-to the caller.
+Recent batches come from the tail buffer, older ones from the log, and everything below the end of the
+channel's archive from its slices. This module chooses the source, skips other channels, and
+assembles batches into deliveries. What to send, and when, is left to the caller.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 
 from msgspec import structs
 
-from woodpecker.errors import Corrupt
+from woodpecker.errors import Corrupt, OutOfRange
+from woodpecker.streaming.codec.slices import Entry
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.archive_search import Wanted, read_low
 from woodpecker.streaming.core.assembly import Assembly, Delivery, plain_delivery
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.read.runs import Run
+from woodpecker.streaming.node.read.starts import out_of_range
 from woodpecker.streaming.node.read.tail import Content
 from woodpecker.streaming.node.serving import Serving
 
@@ -55,6 +60,7 @@ class ChannelReader:
         self._vcid = vcid
         self._newest: BatchMeta | None = None
         self._passed_tick = -1
+        self._next_offset = -1  # after the last entry that was taken from the slices
 
     @property
     def last_tick(self) -> int:
@@ -66,8 +72,20 @@ class ChannelReader:
         self.assembly.pass_over(seq)
         self._passed_tick = tick
 
+    @property
+    def is_in_archive(self) -> bool:
+        """Whether the next messages must be read from the slices."""
+        return self.assembly.next.seq < self._serving.sequencer.fold.archives.of(self._vcid).end_seq
+
     def attach(self) -> bool:
-        """Attach to the tail buffer, or return False if it does not reach back far enough [C18]."""
+        """Attach to the tail buffer, or return False if it does not reach back far enough [C18].
+
+        What is archived is never read from there, because its aborts may be forgotten [C78].
+        """
+        self.slot = None
+        return not self.is_in_archive and self._attach()
+
+    def _attach(self) -> bool:
         self.slot = self._serving.tail.attach(self.assembly.next_seq)
         return self.slot is not None
 
@@ -113,14 +131,66 @@ class ChannelReader:
         """
         return self._batches_in(await self._run_at(self.assembly.next_seq))
 
+    async def from_slices(self) -> Sequence[Entry]:
+        """Read the next block of the archive. Call ``take`` for each of its entries.
+
+        Raises:
+            Refused: GONE; OUT_OF_RANGE if the channel's start has passed the reader; MOVED.
+            Corrupt: and the other errors of the store.
+        """
+        sequencer, position = self._serving.sequencer, self.assembly.next
+        entries = (await self._serving.slices.block(self._vcid, Wanted(seq=position.seq))).entries
+        channel = sequencer.fold.vchannels.get(self._vcid)
+        archive = sequencer.fold.archives.of(self._vcid)
+        if channel is None:
+            raise Refused(gone(self._vcid))
+        following = entries[0].offset if entries else archive.end_offset
+        is_continuous = following <= self._next_offset or (
+            bool(entries) and entries[0].seq <= position.seq
+        )
+        if position.seq < channel.trim_before and not is_continuous:
+            # Above the start, missing messages are gaps. Below it, they may have been dropped [C32].
+            raise Refused(out_of_range(channel, position.seq, channel.trim_before))
+        if not entries:
+            low = read_low(sequencer.fold, self._vcid, sequencer.low)
+            self._move_to(Position(archive.end_seq), low)
+        return entries
+
+    def take(self, entry: Entry) -> Position:
+        """Move past the next entry of the slices, and return the position from which it is due."""
+        start = self.assembly.next
+        self._move_to(Position(entry.end_seq), entry.low)
+        self._passed_tick, self._next_offset = entry.last_tick, entry.end_offset
+        return start
+
+    def skip_unneeded(self) -> bool:
+        """Skip the part of the log in which the channel has nothing, and return whether there is one.
+
+        That part may be trimmed already [C58]. The reader must not be in the archive.
+        """
+        sequencer = self._serving.sequencer
+        if self._vcid not in sequencer.fold.vchannels:
+            return False
+        low = read_low(sequencer.fold, self._vcid, sequencer.low)
+        if low <= self.assembly.next_seq:
+            return False
+        self._move_to(self.assembly.next, low)
+        return True
+
+    def _move_to(self, start: Position, read_from: int) -> None:
+        most_bytes = self._serving.settings.assembly_bytes
+        self.assembly = Assembly(
+            self._vcid, start=start, read_from=read_from, assembly_bytes=most_bytes
+        )
+
     async def scan(self) -> AsyncIterator[Iterable[LogBatch]]:
         """Yield the batches up to the tail from either source, one run or one turn at a time.
 
         This is for callers that pick single batches. The reader may already have moved past them,
-        so they cannot be given to ``feed``.
+        so they cannot be given to ``feed``. The slices are not used.
         """
         while self.assembly.next_seq < self._serving.sequencer.acked:
-            if self.attach():
+            if self._attach():
                 yield (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
             else:
                 yield list(await self.from_log())
@@ -133,12 +203,21 @@ class ChannelReader:
         return delivery
 
     async def complete(self, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
-        """Read again the batches of a transaction that was too large to hold in memory."""
+        """Read again the batches of a transaction that was too large to hold in memory.
+
+        Raises:
+            OutOfRange: The log was trimmed. The reader then stands before the transaction again.
+        """
         pieces = []
-        for piece in delivery.pieces:
-            seq = piece.meta.seq
-            content = piece.content or (await self._run_at(seq)).holding(seq)
-            pieces.append(structs.replace(piece, content=content))
+        try:
+            for piece in delivery.pieces:
+                seq = piece.meta.seq
+                content = piece.content or (await self._run_at(seq)).holding(seq)
+                pieces.append(structs.replace(piece, content=content))
+        except OutOfRange:
+            self._move_to(delivery.position(delivery.skip), delivery.low)
+            self._newest, self._passed_tick = None, delivery.tick - 1
+            raise
         return structs.replace(delivery, pieces=tuple(pieces))
 
     async def _run_at(self, seq: int) -> Run:

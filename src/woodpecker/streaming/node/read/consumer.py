@@ -2,8 +2,8 @@
 
 A consumer is in one of three states. At the tail it has no task, and each batch is pushed to it
 when it is acknowledged. When it runs out of credit it falls behind, and keeps only its place in the
-tail buffer. When the buffer no longer reaches back to that place, a task reads the log until the
-consumer can attach again. A slow consumer never delays producers or other consumers.
+tail buffer. When the buffer no longer reaches back to that place, a task reads the archive and
+the log until the consumer can attach again. A slow consumer never delays producers or others.
 
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
 other channels [C31]. Otherwise a client that resumes from there would miss messages.
@@ -35,6 +35,7 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
     cost_of,
     outgoing_of,
+    outgoing_of_entry,
     passes,
 )
 from woodpecker.streaming.node.read.starts import Begin, out_of_range
@@ -92,7 +93,7 @@ class Consumer:
         self.sent = 0
 
     def start(self) -> None:
-        """Start in the tail buffer if possible, and otherwise in the log."""
+        """Start in the tail buffer if possible, and otherwise in the archive or the log."""
         if self._reader.attach():
             self._turn()
         else:
@@ -337,19 +338,8 @@ class Consumer:
 
     async def _reading(self, delivery: Delivery[LogBatch] | None) -> None:
         try:
-            if delivery is not None:
-                await self._complete(delivery)
-            while await self._sent_all():
-                if self._reader.attach():
-                    break
-                self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
-                await self._outbox.wait_below(OUTBOX_BYTES)
-                for batch in await self._reader.from_log():
-                    if not await self._take_read(batch):
-                        break
-                self._after_taking()
-        except OutOfRange as error:
-            self.refuse(self._serving.trimmed(self._reader.assembly.next_seq, error))
+            while not await self._catch_up(delivery):
+                delivery = None
         except Refused as error:
             self.refuse(error.refusal)
         except WoodpeckerError as error:
@@ -358,6 +348,49 @@ class Consumer:
             self._task = None
             self._serving.count_reading(-1)
         self._turn()
+
+    async def _catch_up(self, delivery: Delivery[LogBatch] | None) -> bool:
+        """Read until the consumer has attached or ended, or return False to be called again."""
+        reader = self._reader
+        try:
+            if delivery is not None:
+                await self._complete(delivery)
+            while await self._sent_all() and not reader.attach():
+                self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
+                await self._outbox.wait_below(OUTBOX_BYTES)
+                if reader.is_in_archive:
+                    await self._send_block()
+                elif not reader.skip_unneeded():
+                    for batch in await reader.from_log():
+                        if not await self._take_read(batch):
+                            break
+                self._after_taking()
+        except OutOfRange as error:
+            self._is_completing = False
+            refusal = self._serving.trimmed(reader.assembly.next_seq, error)
+            # The log was trimmed under the reader, which loses nothing if the archive has it [C58].
+            if reader.is_in_archive or reader.skip_unneeded():
+                return False
+            is_there = self.vcid in self._serving.sequencer.fold.vchannels
+            self.refuse(refusal if is_there else gone(self.vcid))
+        return True
+
+    async def _send_block(self) -> None:
+        """Send the next block of the archive, as credit comes in."""
+        for entry in await self._reader.from_slices():
+            while not self._has_credit and not self.is_ended:
+                await self._wait()
+            if self.is_ended:
+                return
+            start = self._reader.take(entry)
+            self._held = outgoing_of_entry(
+                entry, start, self._where, self._stop, unpacks=self._unpacks
+            )
+            if self._held is None:
+                self._after_taking()
+            await self._sent_all()
+        # With a filter and blocks that were read ahead, nothing else may have let others run.
+        await self._serving.runtime.sleep_ms(0)
 
     async def _take_read(self, batch: LogBatch) -> bool:
         """Send a batch from the log once there is credit and its transaction has ended.

@@ -14,10 +14,11 @@ from operator import add
 
 from msgspec import Struct, structs
 
+from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.assembly import Delivery, join
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.filters import matches
-from woodpecker.streaming.core.values import ANYTHING, EndForm, Properties, Stop, Where
+from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Properties, Stop, Where
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.node.read.log_batch import (
     ENTRY_OVERHEAD_BYTES,
@@ -25,7 +26,7 @@ from woodpecker.streaming.node.read.log_batch import (
     size_of,
     size_of_pairs,
 )
-from woodpecker.streaming.unpacking import unpacked
+from woodpecker.streaming.unpacking import indexed, unpacked
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
@@ -132,9 +133,66 @@ def outgoing_of(
         packed = _packed(delivery)
         if packed is not None:
             return packed
-    whole = whole_of(delivery)
+    return _selected(whole_of(delivery), delivery.skip, where, stop)
+
+
+def outgoing_of_entry(
+    entry: Entry, start: Position, where: Where, stop: Stop, *, unpacks: bool = False
+) -> OutgoingBatch | None:
+    """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
+    is_whole = (entry.seq, 0) >= (start.seq, start.index)
+    is_unfiltered = is_whole and where == ANYTHING and stop.form is EndForm.NEVER
+    # Older clients number the records of a batch by counting, which is wrong after compaction.
+    if unpacks and is_unfiltered and entry.kind == KAFKA and entry.messages == entry.span:
+        messages = Messages(payloads=entry.payloads)
+        return OutgoingBatch(
+            seqs=[entry.seq],
+            indexes=(),
+            ticks=[entry.tick],
+            messages=messages,
+            cost_bytes=cost_of(messages),
+            low=entry.low,
+            term=entry.term,
+            packed=entry.messages,
+            offset=entry.offset,
+        )
+    whole = whole_of_entry(entry)
+    skip = 0 if is_whole else _count_below(whole, start.seq, start.index)
+    return _selected(whole, skip, where, stop)
+
+
+def whole_of_entry(entry: Entry) -> OutgoingBatch:
+    """Return all messages of an archive's entry, at the positions that they had in the log [C50]."""
+    if entry.kind == KAFKA:
+        messages, indexes = indexed(entry.payloads[0])
+    else:
+        messages = Messages(
+            payloads=entry.payloads, keys=entry.keys, properties=entry.properties, types=entry.types
+        )
+        indexes = entry.indexes or range(len(messages))
+    count, is_plain = len(messages), entry.kind == PLAIN
+    return OutgoingBatch(
+        seqs=_shifted(indexes, entry.seq) if is_plain else [entry.seq] * count,
+        indexes=indexes if indexes[-1] and not is_plain else (),
+        ticks=_shifted(indexes, entry.tick) if is_plain else [entry.tick] * count,
+        messages=messages,
+        cost_bytes=cost_of(messages),
+        low=entry.low,
+        term=entry.term,
+        offset=entry.offset + indexes[0],
+    )
+
+
+def _shifted(indexes: Sequence[int], first: int) -> Sequence[int]:
+    if isinstance(indexes, range):
+        return range(first, first + len(indexes))
+    return [first + index for index in indexes]
+
+
+def _selected(whole: OutgoingBatch, skip: int, where: Where, stop: Stop) -> OutgoingBatch | None:
+    """Leave out the first ``skip`` messages, and those that the filter or the end bound excludes."""
     count = len(whole.seqs)
-    begin, end = min(delivery.skip, count), _end(whole, stop)
+    begin, end = min(skip, count), _end(whole, stop)
     if begin >= end:
         return None
     if where == ANYTHING and begin == 0 and end == count:
@@ -222,12 +280,15 @@ def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
     count = len(outgoing.seqs)
     match stop.form:
         case EndForm.POSITION if outgoing.seqs[-1] >= stop.value:
-            indexes = outgoing.indexes or [0] * count
-            places = zip(outgoing.seqs, indexes, strict=True)
-            return sum(place < (stop.value, stop.index) for place in places)
+            return _count_below(outgoing, stop.value, stop.index)
         case EndForm.TICK if outgoing.ticks[-1] >= stop.value:
             return sum(tick < stop.value for tick in outgoing.ticks)
     return count
+
+
+def _count_below(outgoing: OutgoingBatch, seq: int, index: int) -> int:
+    indexes = outgoing.indexes or [0] * len(outgoing.seqs)
+    return sum(place < (seq, index) for place in zip(outgoing.seqs, indexes, strict=True))
 
 
 def passes(where: Where, messages: Messages, index: int) -> bool:

@@ -10,7 +10,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from woodpecker.errors import OutOfRange
+from woodpecker.streaming.codec.slices import PLAIN
 from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.archive_search import Wanted, first_seq, read_low
 from woodpecker.streaming.core.assembly import read_from
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -59,8 +61,7 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
     channel = await channel_of(place, vcid)
     if start.term > place.term:
         raise Refused(moved(f"that position is of term {start.term}, this owner of {place.term}"))
-    earliest = max(place.earliest, channel.trim_before, channel.seq)
-    position = await _position_of(place, vcid, start, earliest)
+    position = await _position_of(place, vcid, start, start_of(place, vcid))
     acked = place.sequencer.acked
     if position.seq > acked:
         # A replaced leader must not report that a seq is beyond the tail.
@@ -70,26 +71,52 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
             text += "begin at it or before, or at 'latest'"
             raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
-    if position.seq == acked:
-        low = place.sequencer.low
-    elif position.seq < earliest:
-        raise Refused(out_of_range(channel, position.seq, earliest))
-    else:
-        try:
-            low = await _low_of(place, position, acked)
-        except Refused:
-            # If the log was trimmed in the meantime, search again.
-            if start.form in _BY_SEARCH and place.earliest > earliest:
-                return await begin_of(place, vcid, start)
-            raise
-        earliest = max(earliest, place.earliest)
-        is_cut = max(low, channel.seq) < place.earliest and position.seq != earliest
-        if is_cut and start.form not in _BY_SEARCH:
-            # The position was trimmed in the meantime, or the beginning of a transaction that is
-            # delivered there was. That must not be skipped silently [C32].
+    channel = await channel_of(place, vcid)
+    earliest = start_of(place, vcid)
+    if position.seq < earliest and position.seq != acked:
+        if start.form not in _BY_SEARCH:
             raise Refused(out_of_range(channel, position.seq, earliest))
-    position = replace(position, low=low, term=place.term)
-    return Begin(position=position, read_from=read_from(position, earliest=place.earliest))
+        position = Position(min(earliest, acked))
+    known = place.earliest
+    try:
+        low = await _low_in_log(place, vcid, position, acked)
+    except Refused:
+        # If the log was trimmed in the meantime, the position may be in the archive now.
+        if place.earliest > known:
+            return await begin_of(place, vcid, start)
+        raise
+    if low is None:
+        # The slices need no ``low``, and the channel's creation is a valid one for any position.
+        position = replace(position, low=channel.seq, term=place.term)
+        return Begin(position=position, read_from=channel.seq)
+    is_cut = low < place.earliest and position.seq != earliest
+    if is_cut and place.earliest > known:
+        return await begin_of(place, vcid, start)
+    if is_cut and start.form not in _BY_SEARCH:
+        # The beginning of a transaction that is delivered there was trimmed. That must not be
+        # skipped silently [C32].
+        raise Refused(out_of_range(channel, position.seq, max(earliest, place.earliest)))
+    first = read_from(replace(position, low=low), earliest=place.earliest)
+    position = replace(position, low=min(low, position.seq), term=place.term)
+    return Begin(position=position, read_from=first)
+
+
+def start_of(place: Serving, vcid: int) -> int:
+    """Return the seq at which a channel begins, which may be far below its log's first [C58]."""
+    return first_seq(place.sequencer.fold, vcid, place.sequencer.low, place.earliest)
+
+
+async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int) -> int | None:
+    """Return where to read the log from for a position, or None if it is in the archive."""
+    sequencer = place.sequencer
+    if position.seq < sequencer.fold.archives.of(vcid).end_seq:
+        return None
+    if position.seq == sequencer.acked:
+        return sequencer.low
+    needed = read_low(sequencer.fold, vcid, sequencer.low)
+    if position.seq < needed:
+        position = Position(needed)
+    return max(needed, await _low_of(place, position, acked))
 
 
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
@@ -102,7 +129,7 @@ async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -
     channel = await channel_of(place, vcid)
     match start.form:
         case StartForm.EARLIEST:
-            return Position(max(earliest, await kept_from(place, channel)))
+            return Position(max(earliest, await _kept_from(place, vcid, channel)))
         case StartForm.LATEST:
             tail = Position(place.sequencer.acked, low=place.sequencer.low)
             tail = await stable_position(place, vcid) or tail
@@ -115,7 +142,7 @@ async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -
             return Position(start.value, start.index, low=start.low).after()
         case StartForm.TICK | StartForm.TIME:
             acked = place.sequencer.acked
-            seq = await seq_at(place, start.value)
+            seq = await channel_seq_at(place, vcid, start.value)
             # Nothing here is that recent, but a newer leader may have such messages.
             if seq == acked:
                 await place.prove()
@@ -135,18 +162,48 @@ async def stable_position(place: Serving, vcid: int) -> Position | None:
     return Position(seq, low=await _low_of(place, Position(seq), place.sequencer.acked))
 
 
-async def kept_from(place: Serving, channel: Vchannel) -> int:
+async def _kept_from(place: Serving, vcid: int, channel: Vchannel) -> int:
     """Return the first seq that is within the channel's own retention age.
 
-    The log may hold older messages, because it keeps the longest retention of all its channels.
+    The log and the archive may hold older messages, because they are freed in larger pieces.
     """
     if channel.retention_age_s is None:
         return 0
-    return await seq_at(place, place.sequencer.age_clock_us - channel.retention_age_s * 1_000_000)
+    return await channel_seq_at(place, vcid, aged_tick(place, channel))
+
+
+def aged_tick(place: Serving, channel: Vchannel) -> int:
+    """Return the first tick that is within a channel's retention age."""
+    return place.sequencer.age_clock_us - (channel.retention_age_s or 0) * 1_000_000
+
+
+async def channel_seq_at(place: Serving, vcid: int, tick: int) -> int:
+    """Return a seq from which a channel delivers exactly the messages at or after ``tick``."""
+    archives, wanted = place.sequencer.fold.archives, Wanted(tick=tick)
+    while True:
+        archive = archives.of(vcid)
+        number = wanted.first_in(archive.slices)
+        if number < len(archive.slices):
+            if wanted.is_at_start_of(archive.slices[number]):
+                return archive.slices[number].first_seq
+            for entry in (await place.slices.block(vcid, wanted)).entries[:1]:
+                return entry.seq + (max(0, tick - entry.tick) if entry.kind == PLAIN else 0)
+            continue
+        known = place.earliest
+        try:
+            seq = await seq_at(place, tick)
+        except OutOfRange as error:
+            place.trimmed(-1, error)
+            if place.earliest == known:
+                raise
+            continue
+        # Otherwise the search may have missed messages that have left the log meanwhile.
+        if archives.of(vcid).end_seq == archive.end_seq:
+            return max(seq, archive.end_seq)
 
 
 async def seq_at(place: Serving, tick: int) -> int:
-    """Return the seq of the first entry at or after ``tick``, or the tail if there is none.
+    """Return the seq of the log's first entry at or after ``tick``, or the tail if there is none.
 
     The tail is taken at the call. What is acknowledged during the search counts as later [C30].
     """

@@ -1,0 +1,407 @@
+"""Reads the slices of a pchannel's archive for consumers, and reads ahead for those that keep going.
+
+Callers keep no state here. They name a channel and what they want, and get the block that holds it.
+Each call leaves a stream behind, which the call for the next block finds again by its position. That
+way Kafka's Fetch requests, which know only an offset, get the same read-ahead as native consumers.
+
+[C57] Every call looks its slice up in the fold again, because merging, compaction and retention
+replace slices at any time. A missing object is corrupt only if the fold still lists the slice after a
+proof of ownership. A replaced leader would otherwise report what its successor has merged as lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+
+from msgspec import Struct, structs
+
+from woodpecker.codec.compression import Buffer
+from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, decode_index
+from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.archive_search import Wanted
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.read.tail import TailBudget
+
+CHUNK_BYTES = 512 << 10  # of one request
+FIRST_CHUNKS, AHEAD_CHUNKS = 2, 32  # the first and the widest window of a stream
+REQUESTS = 96  # the most requests that one leader's readers have in flight
+BUDGET_SHARE = 4  # one leader's streams may use a quarter of the node's budget
+IDLE_MS = 5_000.0  # a stream that was not used for this long makes room for a new one
+FORGET_MS = 30_000.0  # after this long it is dropped in any case
+MOST_STREAMS = 256  # of one channel
+MESSAGE_OVERHEAD_BYTES = 100  # the approximate cost of a decoded payload beyond its own bytes
+
+# A range of bytes: the slice, and the start and length within it.
+_Range = tuple[Slice, int, int]
+
+
+class Block(Struct, frozen=True):
+    """The entries of one stored block, from the first wanted one on.
+
+    Attributes:
+        entries: empty if the archive has nothing that is wanted.
+        offset_before: the end of the last entry that was passed over, or 0 if there is none.
+    """
+
+    entries: Sequence[Entry]
+    offset_before: int
+
+
+@dataclass(slots=True)
+class _Load:
+    """One request, which all streams that need its range share."""
+
+    task: asyncio.Task[Buffer]
+    users: int = 0
+    is_missed: bool = False  # somebody needed it before it had arrived
+    is_reported: bool = False  # somebody got its error, so the next reader tries again
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class _Stream:
+    """What one reader has read last, and what is being read ahead for it."""
+
+    vcid: int
+    wanted: Wanted
+    used_ms: float = 0.0
+    is_busy: bool = False
+    window: int = 0  # the number of chunks to read ahead
+    ranges: list[_Range] = field(default_factory=list)
+    of: Slice | None = None  # the slice that ``index`` belongs to
+    index: Sequence[BlockInfo] = ()
+    block: BlockInfo | None = None  # the block that ``entries`` belong to
+    entries: Sequence[Entry] = ()
+    decoded_bytes: int = 0
+
+    def leads_to(self, wanted: Wanted) -> bool:
+        """Return whether this stream's block holds ``wanted``, or ends right before it."""
+        if wanted == self.wanted or self.block is None:
+            return wanted == self.wanted
+        first = self.entries[0]
+        return (
+            first.offset <= wanted.offset <= self.block.end_offset
+            or first.seq <= wanted.seq <= self.block.end_seq
+        )
+
+
+class _NotYet(Exception):
+    """The bytes have not arrived, and the caller does not want to wait."""
+
+
+class Slices:
+    """Serves the blocks of all channels of one leader, on one event loop. Close it after use.
+
+    Args:
+        prove: confirms that the leader still owns the log, or raises Refused.
+
+    Attributes:
+        size_bytes: the memory of all streams, which counts against the node's budget.
+    """
+
+    def __init__(
+        self,
+        store: ArchiveStore,
+        fold: Fold,
+        runtime: Runtime,
+        budget: TailBudget,
+        prove: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.size_bytes = 0
+        self._store = store
+        self._fold = fold
+        self._runtime = runtime
+        self._budget = budget
+        self._prove = prove
+        self._number = budget.join(self)
+        self._streams: dict[_Stream, None] = {}  # least recently used first
+        self._by_vcid: dict[int, list[_Stream]] = {}
+        self._reading_ahead: set[_Stream] = set()  # these share the memory
+        self._loads: dict[_Range, _Load] = {}
+        self._running: dict[asyncio.Task[Buffer], None] = {}
+        self._turns = asyncio.Semaphore(REQUESTS)
+        self._is_closed = False
+
+    async def block(self, vcid: int, wanted: Wanted) -> Block:
+        """Return the first block of a channel's archive that holds something wanted.
+
+        The result matches the fold as it is on return. The channel's start may have risen meanwhile,
+        so the caller must check that before it takes a missing message for a gap [C32].
+
+        Raises: Corrupt, Unavailable; Refused if the leader was replaced; InvalidRequest if the
+            format is newer.
+        """
+        block = await self._block(vcid, wanted, waits=True)
+        assert block is not None
+        return block
+
+    async def block_if_ready(self, vcid: int, wanted: Wanted) -> Block | None:
+        """Do the same as ``block``, but only start the read and return None if it would wait."""
+        return await self._block(vcid, wanted, waits=False)
+
+    async def close(self) -> None:
+        """Cancel all requests and drop all streams."""
+        self._is_closed = True
+        for stream in list(self._streams):
+            self._drop(stream)
+        self._budget.closed(self._number)
+        await cancel_and_wait(*self._running)
+
+    def evict(self, excess_bytes: int) -> int:
+        """Drop the least recently used streams and return the number of bytes freed."""
+        before = self.size_bytes
+        for stream in list(self._streams):
+            if before - self.size_bytes >= excess_bytes:
+                break
+            if not stream.is_busy:
+                self._drop(stream)
+        return before - self.size_bytes
+
+    # --- finding the block ---
+
+    async def _block(self, vcid: int, wanted: Wanted, *, waits: bool) -> Block | None:
+        self._check_open()
+        stream = self._stream_for(vcid, wanted, waits=waits)
+        if stream is None:
+            return None
+        stream.is_busy = True
+        try:
+            return await self._search(stream, waits=waits)
+        except _NotYet:
+            return None
+        except BaseException:
+            self._drop(stream)
+            raise
+        finally:
+            stream.is_busy = False
+            if not self._is_closed:
+                # The budget could not evict this stream while it was busy.
+                self._budget.grew(0)
+
+    async def _search(self, stream: _Stream, *, waits: bool) -> Block:
+        missing: tuple[Slice, NotFound] | None = None
+        while True:
+            self._check_open()
+            slices = self._fold.archives.of(stream.vcid).slices
+            number = stream.wanted.first_in(slices)
+            offset_before = slices[number - 1].end_offset if number else 0
+            if number == len(slices):
+                self._drop(stream)
+                return Block((), offset_before)
+            if missing is not None and missing[0] == slices[number]:
+                where = self._store.where(slices[number])
+                text = f"{where} is missing: restore the object from a backup"
+                raise Corrupt(text, where=where) from missing[1]
+            try:
+                block = await self._read(stream, slices, number, waits=waits)
+            except NotFound as error:
+                self._hold(stream, [])
+                if slices[number] in self._fold.archives.of(stream.vcid).slices:
+                    await self._prove()
+                    missing = slices[number], error
+                continue
+            if block is not None and self._fold.archives.of(stream.vcid).slices is slices:
+                return Block(block.entries, max(offset_before, block.offset_before))
+
+    async def _read(
+        self, stream: _Stream, slices: Sequence[Slice], number: int, *, waits: bool
+    ) -> Block | None:
+        """Read the wanted block of a slice. If a search by time finds none, move on and return None."""
+        of, wanted = slices[number], stream.wanted
+        if stream.of != of:
+            # The index shares a request with the first block, if that is the one that is wanted.
+            if wanted.is_at_start_of(of) or of.size_bytes <= CHUNK_BYTES:
+                data = await self._bytes(stream, slices, number, 0, of.index_bytes, waits=waits)
+            else:
+                self._hold(stream, [(of, 0, of.index_bytes)])
+                data = await self._arrived(stream, stream.ranges[0], waits=waits)
+            stream.index = decode_index(data, of, where=self._store.where(of))
+            stream.of = of
+        at = wanted.first_in(stream.index)
+        if at == len(stream.index):
+            stream.wanted = structs.replace(wanted, offset=of.end_offset)
+            return None
+        info = stream.index[at]
+        if stream.block is not info:
+            if info.end_offset == slices[-1].end_offset:
+                self._reading_ahead.discard(stream)
+            elif stream.block is not None:
+                self._reading_ahead.add(stream)
+                stream.window = max(stream.window, FIRST_CHUNKS)
+            start = of.index_bytes + info.at
+            data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
+            entries = decode_block(data, info, where=self._store.where(of))
+            size_bytes = info.raw_bytes
+            size_bytes += MESSAGE_OVERHEAD_BYTES * sum(2 + len(one.payloads) for one in entries)
+            stream.block, stream.entries = info, entries
+            by_bytes, stream.decoded_bytes = size_bytes - stream.decoded_bytes, size_bytes
+            self._account(by_bytes)
+        first = wanted.first_in(stream.entries)
+        if first == len(stream.entries):
+            stream.wanted = structs.replace(wanted, offset=info.end_offset)
+            return None
+        before = stream.entries[first - 1] if first else stream.index[at - 1] if at else None
+        return Block(stream.entries[first:], 0 if before is None else before.end_offset)
+
+    # --- requests ---
+
+    async def _bytes(
+        self,
+        stream: _Stream,
+        slices: Sequence[Slice],
+        number: int,
+        start: int,
+        length: int,
+        *,
+        waits: bool,
+    ) -> Buffer:
+        """Return bytes of a slice, and request the chunks that follow them."""
+        skipped = start % CHUNK_BYTES
+        count = -(-(skipped + length) // CHUNK_BYTES)
+        parts = []
+        for at in range(count):
+            ahead = min(stream.window, self._share_chunks())
+            chunks = _chunks(slices, number, start - skipped)
+            self._hold(stream, list(islice(chunks, count + ahead)), needed=count)
+            parts.append(await self._arrived(stream, stream.ranges[at], waits=waits))
+        data = parts[0] if count == 1 else b"".join(parts)
+        return memoryview(data)[skipped : skipped + length]
+
+    async def _arrived(self, stream: _Stream, wanted: _Range, *, waits: bool) -> Buffer:
+        """Return a range that the stream holds. Having to wait for it doubles the window."""
+        load = self._loads[wanted]
+        if load.is_reported:
+            load.task, load.is_reported = self._request(wanted), False
+        task = load.task
+        if not task.done():
+            if not load.is_missed:
+                load.is_missed = True
+                stream.window = min(2 * stream.window, AHEAD_CHUNKS)
+            if not waits:
+                raise _NotYet
+            with suppress(Stopped, WoodpeckerError):
+                await result_of(task)
+        self._check_open()
+        load.is_reported = load.task is task and task.exception() is not None
+        return task.result()
+
+    def _hold(self, stream: _Stream, ranges: list[_Range], needed: int = 1) -> None:
+        """Make a stream hold these ranges. Those after the first ``needed`` only if there is room."""
+        if ranges == stream.ranges:
+            return
+        by_bytes, held = 0, list[_Range]()
+        for one in ranges:
+            load = self._loads.get(one)
+            if load is None:
+                if len(held) >= needed and not self._has_room(by_bytes):
+                    break
+                load = self._loads[one] = _Load(self._request(one))
+                by_bytes += one[2]
+            load.users += 1
+            held.append(one)
+        for one in stream.ranges:
+            load = self._loads[one]
+            load.users -= 1
+            if not load.users:
+                # The request is not cancelled, because that would close its connection.
+                del self._loads[one]
+                by_bytes -= one[2]
+        stream.ranges = held
+        self._account(by_bytes)
+
+    def _request(self, wanted: _Range) -> asyncio.Task[Buffer]:
+        async def read() -> Buffer:
+            async with self._turns:
+                return await self._store.read(*wanted)
+
+        def finished(task: asyncio.Task[Buffer]) -> None:
+            del self._running[task]
+            if not task.cancelled():
+                task.exception()  # nobody may ever need a range that was read ahead
+
+        task = self._runtime.spawn(read(), "read a slice")
+        self._running[task] = None
+        task.add_done_callback(finished)
+        return task
+
+    # --- streams and their memory ---
+
+    def _stream_for(self, vcid: int, wanted: Wanted, *, waits: bool) -> _Stream | None:
+        """Find or begin a stream. Return None if there is no room and the caller need not read."""
+        now_ms = self._runtime.monotonic_ms()
+        own = self._by_vcid.get(vcid, ())
+        stream = next((one for one in own if not one.is_busy and one.leads_to(wanted)), None)
+        if stream is not None:
+            del self._streams[stream]
+        self._drop_unused_since(now_ms - FORGET_MS)
+        if stream is None:
+            if self.size_bytes >= self._limit_bytes:
+                self._drop_unused_since(now_ms - IDLE_MS)
+            if not waits and not self._has_room(0):
+                return None
+            if len(own) >= MOST_STREAMS and (idle := [one for one in own if not one.is_busy]):
+                self._drop(min(idle, key=lambda one: one.used_ms))
+            stream = _Stream(vcid=vcid, wanted=wanted)
+            self._by_vcid.setdefault(vcid, []).append(stream)
+        self._streams[stream] = None
+        stream.wanted, stream.used_ms = wanted, now_ms
+        return stream
+
+    def _drop_unused_since(self, since_ms: float) -> None:
+        while self._streams:
+            oldest = next(iter(self._streams))
+            if oldest.is_busy or oldest.used_ms > since_ms:
+                return
+            self._drop(oldest)
+
+    def _drop(self, stream: _Stream) -> None:
+        if stream not in self._streams:
+            return
+        del self._streams[stream]
+        self._reading_ahead.discard(stream)
+        own = self._by_vcid[stream.vcid]
+        own.remove(stream)
+        if not own:
+            del self._by_vcid[stream.vcid]
+        by_bytes, stream.decoded_bytes = -stream.decoded_bytes, 0
+        self._account(by_bytes)
+        self._hold(stream, [])
+
+    @property
+    def _limit_bytes(self) -> int:
+        return self._budget.limit_bytes // BUDGET_SHARE
+
+    def _share_chunks(self) -> int:
+        """Return how far each stream may read ahead, beyond the two chunks that it is using."""
+        return max(0, self._limit_bytes // CHUNK_BYTES // max(1, len(self._reading_ahead)) - 2)
+
+    def _has_room(self, more_bytes: int) -> bool:
+        return self.size_bytes + more_bytes < self._limit_bytes and len(self._running) < REQUESTS
+
+    def _account(self, by_bytes: int) -> None:
+        self.size_bytes += by_bytes
+        if by_bytes > 0:
+            self._budget.grew(by_bytes)
+        elif by_bytes:
+            self._budget.freed(-by_bytes, is_evicted=False)
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise Unavailable("this leader has stopped reading its archive")
+
+
+def _chunks(slices: Sequence[Slice], number: int, start: int) -> Iterator[_Range]:
+    """Yield the chunks from this byte of a slice to the end of the archive."""
+    for at in range(number, len(slices)):
+        of = slices[at]
+        for begin in range(start, of.size_bytes, CHUNK_BYTES):
+            yield of, begin, min(CHUNK_BYTES, of.size_bytes - begin)
+        start = 0
