@@ -7,6 +7,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 
@@ -118,9 +119,25 @@ class _NoBrokers:
         return True
 
 
+@dataclass(frozen=True, slots=True)
+class ModelService:
+    """A running service with its clients: a Kafka producer, the broker's ports and a native client."""
+
+    producer: Producer
+    context: RequestContext
+    native: StreamingClient
+
+
 @asynccontextmanager
 async def producer_on(bucket: ModelBucket) -> AsyncIterator[Producer]:
-    """Start a standalone service with default settings and one topic, and connect a producer."""
+    """Start a service as ``service_on`` does, and yield its producer."""
+    async with service_on(bucket) as service:
+        yield service.producer
+
+
+@asynccontextmanager
+async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
+    """Start a standalone service with default settings and one topic, and connect to it."""
     runtime, network = bucket.runtime, MemoryNetwork(bucket.runtime)
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(bucket.connect())
@@ -150,12 +167,13 @@ async def producer_on(bucket: ModelBucket) -> AsyncIterator[Producer]:
         server = KafkaServer(runtime)
         stack.push_async_callback(server.close)
         await server.serve(context)
-        yield Producer(server._connect(""))  # noqa: SLF001  the model has no sockets
+        producer = Producer(server._connect(""))  # noqa: SLF001  the model has no sockets
+        yield ModelService(producer, context, client)
 
 
-def requests_of(value_bytes: int) -> Iterable[bytes]:
-    """Return endless requests with one record each, for each partition in turn."""
-    data = pack([Record(0, 0, b"key", bytes(value_bytes))], base_offset=0)
+def requests_of(value_bytes: int, records: int = 1) -> Iterable[bytes]:
+    """Return endless requests with one batch each, for each partition in turn."""
+    data = pack([Record(at, 0, b"key", bytes(value_bytes)) for at in range(records)], base_offset=0)
     frames = []
     for index in range(PARTITIONS):
         topic = ProduceTopic(
