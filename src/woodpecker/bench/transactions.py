@@ -60,7 +60,7 @@ Results = Mapping[Load, Mapping[str, Sequence[Slice]]]
 """The slices of each load by system, in the order in which they were taken."""
 
 
-async def run(target: Target, plan: Plan, say: Say, *, warm_up_s: float) -> list[Row]:
+async def run(target: Target, say: Say, *, plan: Plan, warm_up_s: float) -> list[Row]:
     """Return a row for each load and system. ``ratio`` compares it with the synced Kafka."""
     rows = []
     for load, systems in (await compare(target, plan, say, warm_up_s=warm_up_s)).items():

@@ -170,3 +170,35 @@ async def test_the_rest_of_a_transaction_whose_beginning_was_trimmed_waits_too()
         assert [await is_waiting(task) for task in tasks] == [True, True]
         await txns.commit(1)
         assert await asyncio.gather(*tasks) == [[b"kept"], [b"kept"]]
+
+
+async def archived(service, txns):
+    """Share the channel's log with another one, and wait until a round has copied what it can."""
+    await service.native.create_channel("neighbour", partitions=8)
+    while not txns.leader.sequencer.fold.archives.of(txns.vcid).end_seq:
+        await asyncio.sleep(10)
+
+
+@pytest.mark.parametrize("is_cold", [False, True])
+@on_virtual_time
+async def test_a_slow_consumer_continues_in_the_archive_which_has_made_the_fold_forget(is_cold):
+    async with a_topic() as (service, client, channel, txns):
+        for _ in range(2):
+            await client.produce("t", batch(bytes(20_000)))
+        await txns.write(1, b"aborted")
+        await txns.write(2, b"committed")
+        await txns.abort(1)
+        await txns.commit(2)
+        await txns.write(1, b"open")
+        if is_cold:
+            await evict(txns)
+        async with channel.consume(credit_bytes=1) as items:
+            await anext(items)
+            await archived(service, txns)
+            assert not txns.leader.sequencer.fold.aborted_txns
+            await anext(items)
+            assert (await anext(items)).payload == b"committed"
+            following = asyncio.ensure_future(anext(items))
+            assert await is_waiting(following)
+            await txns.commit(1)
+            assert (await following).payload == b"open"

@@ -227,6 +227,11 @@ def peers(
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
+Transactions = Annotated[
+    bool, typer.Option("--transactions", help="measure commits instead, also on a distant bucket")
+]
+
+
 @app.command("kafka")
 @measuring
 def kafka(
@@ -248,27 +253,22 @@ def kafka(
         ),
     ] = None,
     peer: Annotated[bool, typer.Option(help="also put the keyed load on a real Kafka")] = True,
-    transactions: Annotated[
-        bool,
-        typer.Option("--transactions", help="measure commits instead, also on a distant bucket"),
-    ] = False,
+    transactions: Transactions = False,
     pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
     seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
     quick: Quick = False,
 ) -> None:
     """Kafka's clients on `woodpecker up` and on a real Kafka in turn. Needs java and mvn."""
     from woodpecker.bench import kafka as bench
+    from woodpecker.bench import transactions as commits
     from woodpecker.bench.keyed import run as keyed
     from woodpecker.bench.pairs import Plan
 
     plan = Plan(pairs=pairs or (1 if quick else 5), seconds=seconds or (0.5 if quick else 2.0))
     if transactions:
-        from woodpecker.bench import transactions as commits
-
         if size or rate or partitions or client or bootstrap is not None or not peer:
             raise InvalidRequest("--transactions takes only --pairs, --seconds and --quick")
-        warm_up_s = 1.0 if quick else 20.0
-        measure(run, lambda target, say: commits.run(target, plan, say, warm_up_s=warm_up_s))
+        measure(run, partial(commits.run, plan=plan, warm_up_s=1.0 if quick else 20.0))
         return
     if partitions:
         loads = keyed.KeyedPlan(

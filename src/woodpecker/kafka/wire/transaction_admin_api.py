@@ -1,10 +1,10 @@
-"""The messages of ListTransactions, DescribeTransactions and DescribeProducers."""
+"""The messages of ListTransactions, DescribeTransactions, DescribeProducers and WriteTxnMarkers."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.kafka.wire.tables import Int16, Int32, Int64, Text, message, since
+from woodpecker.kafka.wire.tables import Bool, Int16, Int32, Int64, Text, message, since
 
 LIST_TRANSACTIONS = 66
 # Kafka's names for the states of a transactional id. The last two never occur here.
@@ -105,3 +105,40 @@ class ProducersTopicResponse:
 class DescribeProducersResponse:
     throttle_time_ms: Int32 = 0
     topics: Sequence[ProducersTopicResponse]
+
+
+@message
+class TxnMarker:
+    producer_id: Int64
+    producer_epoch: Int16
+    transaction_result: Bool = False
+    topics: Sequence[ProducersTopic]
+    coordinator_epoch: Int32 = -1
+
+
+@message
+class WriteTxnMarkersRequest:
+    markers: Sequence[TxnMarker]
+
+
+@message
+class MarkedPartition:
+    partition_index: Int32
+    error_code: Int16 = 0
+
+
+@message
+class MarkedTopic:
+    name: Text
+    partitions: Sequence[MarkedPartition]
+
+
+@message
+class MarkerResult:
+    producer_id: Int64
+    topics: Sequence[MarkedTopic]
+
+
+@message
+class WriteTxnMarkersResponse:
+    markers: Sequence[MarkerResult]
