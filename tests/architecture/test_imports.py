@@ -41,6 +41,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.core": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
+    "woodpecker.kafka.topic_matching": {"re2"},
     "woodpecker.rpc": {"msgspec"},
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},

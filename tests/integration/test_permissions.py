@@ -19,6 +19,7 @@ from woodpecker.app.streaming import make_dialer
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.wire import acls_api, session_api
+from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import topics_api as topics
@@ -376,6 +377,28 @@ def leave(group):
     return groups.LeaveGroupRequest(group_id=group, members=[member])
 
 
+def consumer_join(group):
+    return consumers.ConsumerHeartbeatRequest(
+        group_id=group,
+        member_id="test",
+        member_epoch=0,
+        rebalance_timeout_ms=10_000,
+        subscribed_topic_names=[TOPIC],
+        topic_partitions=[],
+    )
+
+
+async def join_new_group(service):
+    return consumer_join(service.fresh("billing"))
+
+
+async def describe_consumers(service):
+    request = await join_new_group(service)
+    async with service.kafka("read") as broker:
+        await broker.ask(request)
+    return consumers.ConsumerDescribeRequest(group_ids=[request.group_id])
+
+
 def grow(name):
     return topics.CreatePartitionsRequest(
         topics=[topics.GrownTopic(name=name, count=2)], timeout_ms=10_000
@@ -426,6 +449,8 @@ KAFKA = {
         ),
     ),
     "LeaveGroup": (READ, of_group(leave, members=True)),
+    "ConsumerGroupHeartbeat": (READ, kafka(join_new_group, shows="partitions=[0")),
+    "ConsumerGroupDescribe": (READ, kafka(describe_consumers, shows=TOPIC)),
     "OffsetCommit": (READ, of_group(offset_commit)),
     "OffsetFetch": (READ, of_group(offset_fetch, shows="committed_offset=1")),
     "OffsetDelete": (READ, of_group(offset_delete)),

@@ -12,10 +12,12 @@ from typing import Any, cast
 from msgspec import Struct
 
 from woodpecker.host.sockets import keep_alive
+from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Outcome
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.wire.bare import BARE, is_token, read_token, write_token
-from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.frames import SIZE, Request, UnknownVersion, read_request, write_response
 from woodpecker.kafka.wire.oversized import OversizedRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.tables import Malformed, Part
@@ -39,6 +41,10 @@ PROBE_S = 15  # the silence after which TCP keepalive checks that the client sti
 BUFFER_BYTES = 256 << 10  # shared by all connections
 KEPT_BYTES = 64 << 10  # the smallest buffer for an incomplete frame
 GROWTH = 4
+NOT_OFFERED = (
+    "it is not supported, so the connection is closed; let the client negotiate its versions, "
+    "or set them to those in docs/from-kafka.md"
+)
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -100,12 +106,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         connections: set[KafkaConnection],
         received: bytearray,
         borrowed_bytes: Callable[[], int] = lambda: 0,
+        limit_log: LimitLog | None = None,
     ) -> None:
         self.session = Session(listener=listener, host="")
         self._answer = answer_for(self.session)
         self._runtime = runtime
         self._connections = connections
         self._borrowed_bytes = borrowed_bytes
+        self._limit_log = limit_log or LimitLog()
         self._received = self._buffer = received
         self._filled = 0
         self._oversized: OversizedRequest | None = None
@@ -207,6 +215,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     break
                 self._take(memoryview(self._buffer)[begin + SIZE.size : begin + size])
                 begin += size
+        except UnknownVersion as error:
+            self._refuse(error)
+            return
         except Malformed as error:
             self._hang_up(error)
             return
@@ -367,6 +378,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         is_busy = self._requests or self._slots
         self._idle_ms = 0 if is_busy else self._idle_ms + passed_ms
         return self._idle_ms
+
+    def _refuse(self, unknown: UnknownVersion) -> None:
+        """Close the connection, as Kafka does. Such a client reconnects and tries again at once."""
+        self.session.client, now_ms = unknown.client, self._runtime.monotonic_ms()
+        error = Error.UNSUPPORTED_VERSION
+        self._limit_log.write_any(now_ms, self.session, unknown.request, error, NOT_OFFERED)
+        self.close()
 
     def _hang_up(self, error: Exception) -> None:
         _log.warning("Kafka client %s at %s: %s", self.session.client, self.session.host, error)

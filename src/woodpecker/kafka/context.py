@@ -10,6 +10,7 @@ from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
+from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
@@ -78,7 +79,12 @@ class RequestContext:
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
     topic_names: TopicNames = field(default_factory=TopicNames)
+    topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
         """Log for the operator why this client's request about a topic was refused."""
         self.limit_log.write(self.runtime.monotonic_ms(), self.session, topic, error, reason)
+
+    def warn_of(self, subject: str, error: Error, reason: str) -> None:
+        """Log any other refusal that the operator should know about, such as ``group 'mailer'``."""
+        self.limit_log.write_any(self.runtime.monotonic_ms(), self.session, subject, error, reason)

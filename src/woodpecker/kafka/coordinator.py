@@ -1,4 +1,4 @@
-"""The group coordinator, which runs the rules of ``groups/rules.py`` for each consumer group."""
+"""The group coordinator, which runs the rules in ``groups`` for each consumer group."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ import functools
 import itertools
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
+from woodpecker.kafka.groups import consumer
+from woodpecker.kafka.groups.consumer import Answer, Change, Consumers, Heartbeat
 from woodpecker.kafka.groups.rules import step
+from woodpecker.kafka.groups.subscriptions import as_classic
 from woodpecker.kafka.groups.values import (
     MEMBERS_MAX,
     NAMES_MAX_BYTES,
@@ -33,14 +36,28 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.core.group_members import MemberRecord, RemoveMember, member_records
 
 FIRST_WAIT_MS = 3000
 SWEEP_COUNT = 1000
-UNPROVEN = frozenset({Error.UNKNOWN_MEMBER_ID, Error.ILLEGAL_GENERATION, Error.FENCED_INSTANCE_ID})
+HEARTBEATS_PER_WRITE = 64
+UNPROVEN = frozenset(
+    {
+        Error.UNKNOWN_MEMBER_ID,
+        Error.ILLEGAL_GENERATION,
+        Error.FENCED_INSTANCE_ID,
+        Error.FENCED_MEMBER_EPOCH,
+        Error.UNRELEASED_INSTANCE_ID,
+        Error.GROUP_ID_NOT_FOUND,
+        Error.INCONSISTENT_GROUP_PROTOCOL,
+    }
+)
 LIMITS = {
     Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
     Error.INVALID_REQUEST: f"its ids and protocol names may take {NAMES_MAX_BYTES} bytes together",
 }
+
+Outcome = Joined | Synced | Answer | Error
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -49,7 +66,10 @@ class RunningGroup:
     """Feeds one group's events and timers to the rules in order, while this member leads its log.
 
     A generation is durable before any client hears of it [C6]. The task ends when the group is
-    idle.
+    idle. All members use either the classic protocol or the consumer protocol.
+
+    Attributes:
+        consumers: The members that use the consumer protocol.
     """
 
     def __init__(self, name: str, log: GroupLog, runtime: Runtime, first_wait_ms: int) -> None:
@@ -59,18 +79,35 @@ class RunningGroup:
         self._first_wait_ms = first_wait_ms
         known = log.groups.get(name)
         generation = None if known is None else known.generation
-        self.group: Group = restored(generation, runtime.monotonic_ms())
-        self._events: deque[Event] = deque()
-        self._calls: dict[int, asyncio.Future[Joined | Synced | Error]] = {}
+        self._classic = restored(generation, runtime.monotonic_ms())
+        self.consumers = consumer.restored(log.consumer_groups.get(name), runtime.monotonic_ms())
+        self._shown: tuple[Consumers, Group] | None = None
+        self._events: deque[Event | Heartbeat] = deque()
+        self._calls: dict[int, asyncio.Future[Outcome]] = {}
         self._numbers = itertools.count(1)
         self._more = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._ended: Refused | None = None
         self._limits_logged: set[Error] = set()
-        if self.group.members:
+        if not self.is_idle:
             self._wake()
 
-    async def ask(self, make: Callable[[int], Join | Sync | Beat | Leave]) -> object:
+    @property
+    def uses_consumer_protocol(self) -> bool:
+        """Whether its members use the consumer protocol, or its last members did."""
+        is_stored = self.name in self.log.consumer_groups and not self._classic.members
+        return bool(self.consumers.members) or is_stored
+
+    @property
+    def group(self) -> Group:
+        """The group and its members in the terms of the classic protocol, whichever they use."""
+        if not self.uses_consumer_protocol:
+            return self._classic
+        if self._shown is None or self._shown[0].members is not self.consumers.members:
+            self._shown = self.consumers, as_classic(self.consumers)
+        return self._shown[1]
+
+    async def ask(self, make: Callable[[int], Join | Sync | Beat | Leave | Heartbeat]) -> object:
         """Queue the event that ``make`` builds from a call number, and return its reply.
 
         Raises:
@@ -79,8 +116,11 @@ class RunningGroup:
         if self._ended is not None:
             raise self._ended
         call = next(self._numbers)
+        event = make(call)
+        if isinstance(event, Beat) and event.member in self.consumers.members:
+            return Error.NONE  # a commit, which does not count as a heartbeat in that protocol
         future = self._calls[call] = asyncio.get_running_loop().create_future()
-        self._events.append(make(call))
+        self._events.append(event)
         self._wake()
         try:
             return await future
@@ -91,14 +131,18 @@ class RunningGroup:
         self, member: str, instance: str, generation: int, *, is_transactional: bool = False
     ) -> Error:
         """Return why a commit is refused, or NONE. Await nothing between this and the write."""
+        if self.consumers.members:
+            return consumer.may_commit(
+                self.consumers, member, generation, is_transactional=is_transactional
+            )
         return may_commit(
-            self.group, member, instance, generation, is_transactional=is_transactional
+            self._classic, member, instance, generation, is_transactional=is_transactional
         )
 
     @property
     def is_idle(self) -> bool:
         """Whether the group has neither queued events nor a running timer."""
-        return not self._events and next_ms(self.group) is None
+        return not self._events and self._next_ms() is None
 
     @property
     def has_failed(self) -> bool:
@@ -121,18 +165,23 @@ class RunningGroup:
 
     async def _live(self) -> None:
         try:
-            while self._events or next_ms(self.group) is not None:
+            while not self.is_idle:
                 await self._take(await self._next())
         except Refused as refused:
             self.end(refused)
             if self.has_failed:
                 _log.error("group %r starts again from its last record: %s", self.name, refused)
 
-    async def _next(self) -> Event:
+    def _next_ms(self) -> float | None:
+        return (
+            consumer.next_ms(self.consumers) if self.consumers.members else next_ms(self._classic)
+        )
+
+    async def _next(self) -> Event | Heartbeat:
         """Return the next event, or a tick when the group's next deadline has come."""
         if not self._events:
             self._more.clear()
-            due_ms = next_ms(self.group)
+            due_ms = self._next_ms()
             wait_s = None if due_ms is None else (due_ms - self._runtime.monotonic_ms()) / 1000
             try:
                 async with asyncio.timeout(None if wait_s is None else max(wait_s, 0.001)):
@@ -141,9 +190,59 @@ class RunningGroup:
                 return Tick()
         return self._events.popleft()
 
-    async def _take(self, event: Event) -> None:
-        now_ms = self._runtime.monotonic_ms()
-        self.group, effects = step(self.group, event, now_ms, first_wait_ms=self._first_wait_ms)
+    async def _take(self, event: Event | Heartbeat) -> None:
+        """Pass an event to the rules of the protocol that the group's members use."""
+        if isinstance(event, Heartbeat) and self._classic.members:
+            # Kafka answers the same when it cannot convert a group.
+            error = (
+                Error.GROUP_ID_NOT_FOUND
+                if event.epoch == consumer.JOIN
+                else Error.UNKNOWN_MEMBER_ID
+            )
+            await self._reply(event.call, Answer(error=error))
+        elif not isinstance(event, Heartbeat) and not self.consumers.members:
+            await self._take_classic(event)
+        elif isinstance(event, Join):
+            await self._reply(event.call, Joined(error=Error.INCONSISTENT_GROUP_PROTOCOL))
+        elif isinstance(event, Sync):
+            await self._reply(event.call, Synced(error=Error.UNKNOWN_MEMBER_ID))
+        elif isinstance(event, Beat):
+            await self._reply(event.call, Error.UNKNOWN_MEMBER_ID)
+        else:
+            await self._take_consumers(event)
+
+    async def _take_consumers(self, first: Heartbeat | Leave | Tick) -> None:
+        """Handle an event and the heartbeats queued behind it, with one write for all [C80]."""
+        events = [first]
+        while self._events and len(events) < HEARTBEATS_PER_WRITE:
+            if not isinstance(queued := self._events[0], Heartbeat):
+                break
+            events.append(queued)
+            self._events.popleft()
+        changes: list[Change] = []
+        answers: list[Answer] = []
+        for event in events:
+            self.consumers, changed, answer = consumer.step(
+                self.consumers, event, self._runtime.monotonic_ms()
+            )
+            changes += changed
+            answers.append(answer)
+        if changes:
+            self._classic = Group(generation=self._classic.generation)
+            records = [record for change in changes for record in self._records(change)]
+            await self._retry(functools.partial(self.log.record_members, records))
+        for event, answer in zip(events, answers, strict=True):
+            if not isinstance(event, Tick):
+                await self._reply(event.call, answer.error if isinstance(event, Leave) else answer)
+
+    def _records(self, change: Change) -> Iterable[MemberRecord]:
+        if isinstance(change, str):
+            return [RemoveMember(group=self.name, member=change)]
+        return member_records(self.name, change)
+
+    async def _take_classic(self, event: Event) -> None:
+        now_ms, wait_ms = self._runtime.monotonic_ms(), self._first_wait_ms
+        self._classic, effects = step(self._classic, event, now_ms, first_wait_ms=wait_ms)
         for effect in effects:
             match effect:
                 case Record(generation=generation):
@@ -151,9 +250,9 @@ class RunningGroup:
                 case Reply(call=call, answer=answer):
                     await self._reply(call, answer)
 
-    async def _reply(self, call: int, answer: Joined | Synced | Error) -> None:
+    async def _reply(self, call: int, answer: Outcome) -> None:
         error = answer if isinstance(answer, Error) else answer.error
-        if error in LIMITS and error not in self._limits_logged:
+        if error in LIMITS and not isinstance(answer, Answer) and error not in self._limits_logged:
             self._limits_logged.add(error)
             _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
         if error in UNPROVEN:
@@ -234,6 +333,9 @@ class Coordinator:
         self._homes.setdefault(home, {})
         for name, known in home.groups.items():
             if known.generation is not None and known.generation.members:
+                self.find(name)
+        for name, stored in home.consumer_groups.items():
+            if stored.members:
                 self.find(name)
         self._tasks.spawn(self._until_ended(home), "kafka groups' home")
 

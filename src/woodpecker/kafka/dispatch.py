@@ -9,6 +9,7 @@ from woodpecker.kafka.api import (
     acls,
     commits,
     configs,
+    consumer_groups,
     fetch,
     group_admin,
     login,
@@ -17,10 +18,19 @@ from woodpecker.kafka.api import (
     offsets,
     produce,
     topics,
+    unsupported,
 )
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.wire import acls_api, groups_api, records_api, session_api, topics_api
+from woodpecker.kafka.wire import (
+    acls_api,
+    consumer_groups_api,
+    groups_api,
+    records_api,
+    session_api,
+    topics_api,
+)
+from woodpecker.kafka.wire.apis import REFUSED
 from woodpecker.kafka.wire.frames import Request, versions_offered
 
 Answer = Callable[[RequestContext, Any], Awaitable[object]]
@@ -51,6 +61,8 @@ _ANSWERS: dict[type[Any], Answer] = {
     groups_api.ListGroupsRequest: group_admin.list_groups,
     groups_api.DescribeGroupsRequest: group_admin.describe_groups,
     groups_api.DeleteGroupsRequest: group_admin.delete_groups,
+    consumer_groups_api.ConsumerHeartbeatRequest: consumer_groups.heartbeat,
+    consumer_groups_api.ConsumerDescribeRequest: consumer_groups.describe,
     acls_api.DescribeAclsRequest: acls.describe,
     session_api.SaslHandshakeRequest: login.begin,
     session_api.SaslAuthenticateRequest: login.authenticate,
@@ -74,4 +86,6 @@ async def answer(context: RequestContext, request: Request) -> object:
     ):
         login.note(context, "connect to Kafka's port", "", refused="a request came before a login")
         raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
+    if request.api.key in REFUSED:
+        return unsupported.refuse(context, request.api)
     return await _ANSWERS[type(request.body)](context, request.body)

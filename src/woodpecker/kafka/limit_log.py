@@ -25,7 +25,7 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 class LimitLog:
-    """Writes one line a minute for each topic and error. All connections share one."""
+    """Writes one line a minute for each subject and error. All connections share one."""
 
     def __init__(self) -> None:
         self._written: set[tuple[str, Error]] = set()
@@ -33,14 +33,19 @@ class LimitLog:
 
     def write(self, now_ms: float, session: Session, topic: str, error: Error, reason: str) -> None:
         """Log the refusal, unless it is routine or was logged within the last minute."""
-        if error not in LOGGED:
-            return
+        if error in LOGGED:
+            self.write_any(now_ms, session, f"topic {topic[:300]!r}", error, reason)
+
+    def write_any(
+        self, now_ms: float, session: Session, subject: str, error: Error, reason: str
+    ) -> None:
+        """Log any refusal, unless it was logged within the last minute."""
         if now_ms >= self._until_ms:
             self._written.clear()
             self._until_ms = now_ms + WINDOW_MS
-        if (topic, error) not in self._written and len(self._written) < LINES_PER_WINDOW:
-            self._written.add((topic, error))
+        if (subject, error) not in self._written and len(self._written) < LINES_PER_WINDOW:
+            self._written.add((subject, error))
             _log.warning(
-                "Kafka client %.200r at %s got %s for topic %.300r: %.500s",
-                session.client, session.host, error.name, topic, reason,
+                "Kafka client %.200r at %s got %s for %.320s: %.500s",
+                session.client, session.host, error.name, subject, reason,
             )  # fmt: skip

@@ -19,6 +19,7 @@ from msgspec import Struct
 from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 
@@ -425,6 +426,10 @@ class GroupLog(Protocol):
     def groups(self) -> Mapping[str, Group]:
         """The groups as written so far. Call ``prove`` before reporting one as missing [C7]."""
 
+    @property
+    def consumer_groups(self) -> Mapping[str, ConsumerGroup]:
+        """The members of those that use the consumer protocol, as written so far."""
+
     async def prove(self) -> None:
         """Prove that this member led the log after the call began and ``groups`` is durable."""
 
@@ -436,6 +441,9 @@ class GroupLog(Protocol):
 
     async def record(self, group: str, generation: Generation) -> None:
         """Store a generation of the group. No client may learn of it before this returns [C6]."""
+
+    async def record_members(self, records: Sequence[MemberRecord]) -> None:
+        """Store changes to such members, in order and with no other record between them."""
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets, or the whole group if ``vcids`` is None."""

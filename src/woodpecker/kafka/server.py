@@ -112,7 +112,7 @@ class KafkaServer:
     def _connect(self, listener: str) -> KafkaConnection:
         return KafkaConnection(
             self._answer_for, self._runtime, listener, self._connections, self._received,
-            lambda: self._context.partitions.borrowed_bytes,
+            lambda: self._context.partitions.borrowed_bytes, self._context.limit_log,
         )  # fmt: skip
 
     def _answer_for(self, session: Session) -> Answer:

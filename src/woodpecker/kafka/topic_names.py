@@ -35,3 +35,10 @@ class TopicNames:
             deleted = [vcid for vcid, name in self._names.items() if name == DELETED]
             self._names = dict.fromkeys([*deleted, *vcids], DELETED) | listed
         return sorted({self._names[vcid] for vcid in vcids} - {DELETED})
+
+    async def of_claimed(self, vcids: Collection[int], topics: Topics) -> list[str]:
+        """Do the same for vcids that a client names, which may not have been given out yet."""
+        if not all(vcid in self._names for vcid in vcids):
+            listed = await topics.list()
+            self._names |= {one.vcid: topic.name for topic in listed for one in topic.partitions}
+        return sorted({self._names.get(vcid, DELETED) for vcid in vcids} - {DELETED})

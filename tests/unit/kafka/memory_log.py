@@ -20,6 +20,8 @@ from woodpecker.kafka.ports import (
 )
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
+from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
+from woodpecker.streaming.core.tables.groups import GroupTable
 
 NODE = "node-1"
 
@@ -121,7 +123,8 @@ class MemoryLog:
     def __init__(self):
         self.by_name = {}
         self.settings = {}
-        self.groups = {}
+        self.groups = GroupTable()
+        self.consumer_groups = ConsumerGroupTable()
         self.vcids = itertools.count(1)
         self.address = ("", 0)
         self.tick = 0
@@ -211,6 +214,10 @@ class MemoryLog:
 
     async def record(self, group, generation):
         self.groups[group] = rebalanced(self.groups.get(group, Group()), generation, self._now())
+
+    async def record_members(self, records):
+        for record in records:
+            self.consumer_groups.apply(record, self.groups, self._now())
 
     async def forget(self, group, vcids=None):
         after = forgotten(self.groups[group], tuple(vcids or ()))

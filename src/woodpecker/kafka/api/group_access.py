@@ -97,8 +97,11 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     Raises:
         Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER or LEADER_NOT_AVAILABLE.
     """
-    group = context.coordinator.find(name).group
-    if not group.members or member_id in group.members or is_readable(context, "*"):
+    running = context.coordinator.find(name)
+    if member_id in running.consumers.members or is_readable(context, "*"):
+        return
+    group = running.group
+    if not group.members or member_id in group.members:
         return
     # The usual case is decided by the first member, without listing topics.
     if any(is_readable(context, topic) for topic in _subscribed(group)):

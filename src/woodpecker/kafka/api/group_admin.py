@@ -10,6 +10,7 @@ from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
+from woodpecker.kafka.groups.consumer import state_of
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import Group, Member
 from woodpecker.kafka.ports import Refused
@@ -30,8 +31,10 @@ from woodpecker.kafka.wire.groups_api import (
 )
 from woodpecker.streaming.auth.authorizer import Principal
 
+CLASSIC = "classic"
 
-async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGroupsResponse:
+
+async def list_groups(context: RequestContext, request: ListGroupsRequest) -> ListGroupsResponse:
     """List the groups that this broker coordinates. Clients ask every broker."""
     groups, principal = [], context.session.principal or Principal()
     access = GroupAccess(context)
@@ -39,6 +42,8 @@ async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGrou
         await access.load()
     except Refused as refused:
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
+    states = {state.strip().lower() for state in request.states_filter}
+    types = {kind.strip().lower() for kind in request.types_filter}
     for name, running, home in context.coordinator.all():
         known = home.groups.get(name)
         kind = "" if running is None else running.group.protocol_type
@@ -48,7 +53,17 @@ async def list_groups(context: RequestContext, _: ListGroupsRequest) -> ListGrou
         members = Group() if running is None else running.group
         is_shown = is_there and not access.is_hidden(members, known)
         if is_shown and context.authorizer.group_refusal(name, principal) is None:
-            groups.append(ListedGroup(group_id=name, protocol_type=kind))
+            is_new = (
+                name in home.consumer_groups if running is None else running.uses_consumer_protocol
+            )
+            state = state_of(running.consumers) if running and is_new else members.phase
+            group_type = CONSUMER if is_new else CLASSIC
+            if (not states or state.lower() in states) and (not types or group_type in types):
+                groups.append(
+                    ListedGroup(
+                        group_id=name, protocol_type=kind, group_state=state, group_type=group_type
+                    )
+                )
     return ListGroupsResponse(groups=groups)
 
 
@@ -111,7 +126,7 @@ async def delete_groups(
 
 
 async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:
-    running = await _proven(context, name, access)
+    running = await proven_group(context, name, access)
     stored = running.log.groups.get(name)
     if not access.reads_all(running.group, stored):
         note(context, "delete group", name, refused="it reads topics that this user may not read")
@@ -127,7 +142,7 @@ async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Er
     return Error.NONE
 
 
-async def _proven(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
+async def proven_group(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
     """Return the group after a proof of ownership. Raises: Refused.
 
     The caller must await nothing between inspecting the group and changing it.
@@ -145,7 +160,7 @@ async def delete_offsets(
     name, access = request.group_id, GroupAccess(context)
     try:
         known = all_vcids(await context.topics.find([topic.name for topic in request.topics]))
-        running = await _proven(context, name, access)
+        running = await proven_group(context, name, access)
         group, stored = running.group, running.log.groups.get(name)
         if (stored is None and not group.members) or access.is_hidden(group, stored):
             return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)

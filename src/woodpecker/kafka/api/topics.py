@@ -8,11 +8,14 @@ from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.dry_run import DryRun
+from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import check, refusal
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import NAME_RULE, Refused, Topic, is_name
+from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.kafka.wire.topics_api import (
     Broker,
     CreatePartitionsRequest,
@@ -35,6 +38,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access import Right
 
 DEFAULT_PARTITIONS = 1
+NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
 TOPICS_AT_ONCE = 64
 PARTITIONS_AT_ONCE = 256
@@ -56,10 +60,13 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
     numbers = {broker.node: broker.number for broker in brokers}
     if request.topics is None:
         known = await _all(context)
-        topics = [_shown(topic, numbers) for topic in known]
+        topics = [_shown(context, topic, numbers) for topic in known]
     else:
-        names = list(dict.fromkeys(topic.name for topic in request.topics))
+        # Some clients send an empty name beside an id, instead of none.
+        ids = [one.topic_id for one in request.topics if one.topic_id != NO_UUID]
+        names = list(dict.fromkeys(t.name or "" for t in request.topics if t.topic_id == NO_UUID))
         topics = await _named(context, names, numbers, may_create=request.allow_auto_topic_creation)
+        topics += await _identified(context, ids, numbers) if ids else []
     return MetadataResponse(
         brokers=[_broker(broker) for broker in brokers],
         cluster_id=context.brokers.cluster_id,
@@ -87,7 +94,7 @@ async def _named(
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except Refused as error:
         return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
-    shown = {name: _shown(topic, numbers) for name, topic in found.items()}
+    shown = {name: _shown(context, topic, numbers) for name, topic in found.items()}
     missing = [name for name in names if name not in found]
 
     async def look(name: str) -> MetadataTopicResponse:
@@ -103,12 +110,32 @@ async def _named(
     return [shown[name] for name in names]
 
 
+async def _identified(
+    context: RequestContext, ids: Sequence[bytes], numbers: dict[str, int]
+) -> list[MetadataTopicResponse]:
+    """Describe topics by id. An id is unknown only according to stored metadata [C83]."""
+    vcids = {vcid_in(context.brokers.cluster_id, one) for one in ids} - {FOREIGN}
+    found: Sequence[Topic] = ()
+    error = Error.UNKNOWN_TOPIC_ID
+    try:
+        names = await context.topic_names.of_claimed(vcids, all_topics(context))
+        found = await context.topics.find(names)
+    except Refused as refused:
+        error = refused.reason
+    shown = {one.topic_id: one for one in (_shown(context, topic, numbers) for topic in found)}
+    no_name = None if context.session.version >= NULL_NAME_VERSION else ""
+    return [
+        shown.get(one) or MetadataTopicResponse(name=no_name, topic_id=one, error_code=error)
+        for one in dict.fromkeys(ids)
+    ]
+
+
 async def _made(
     context: RequestContext, name: str, numbers: dict[str, int]
 ) -> MetadataTopicResponse:
     """Create a topic automatically. Another client may have created it first."""
     try:
-        return _shown(await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
+        return _shown(context, await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
     except Refused as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
         # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
@@ -117,7 +144,7 @@ async def _made(
         return MetadataTopicResponse(name=name, error_code=code)
 
 
-def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
+def _shown(context: RequestContext, topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
     partitions = []
     for partition in topic.partitions:
         leader = numbers.get(partition.leader, -1)
@@ -132,7 +159,8 @@ def _shown(topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
                 isr_nodes=replicas,
             )
         )
-    return MetadataTopicResponse(name=topic.name, partitions=partitions)
+    identity = topic_id(context.brokers.cluster_id, topic.partitions[0].vcid)
+    return MetadataTopicResponse(name=topic.name, topic_id=identity, partitions=partitions)
 
 
 # ------------------------------------------------------------------------------- administration

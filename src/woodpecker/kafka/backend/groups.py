@@ -16,6 +16,8 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
+from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
+from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import (
     Committed,
     Generation,
@@ -51,6 +53,11 @@ class LedGroupLog:
         """The groups as written so far, including writes that are not durable yet."""
         return self.leader.sequencer.fold.groups
 
+    @property
+    def consumer_groups(self) -> Mapping[str, ConsumerGroup]:
+        """The members of those that use the consumer protocol, as written so far."""
+        return self.leader.sequencer.fold.consumer_groups
+
     async def prove(self) -> None:
         """Prove that this node led the log after the call began and ``groups`` is durable."""
         try:
@@ -78,6 +85,18 @@ class LedGroupLog:
             [Rebalance(group=group, generation=one, left=left) for one, left in parts]
         )
 
+    async def record_members(self, records: Sequence[MemberRecord]) -> None:
+        """Store changes to members that use the consumer protocol. Raises: Refused."""
+        try:
+            has_level = await self.leader.has_level(CONSUMER_PROTOCOL)
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        await self._check()
+        if not has_level:
+            text = f"the log of {self.leader.name} has not reached the store's feature level yet"
+            raise Refused(Error.LEADER_NOT_AVAILABLE, text)
+        await self._submit(records)
+
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: Refused."""
         if vcids is None:
@@ -100,14 +119,20 @@ class LedGroupLog:
         expire_ms = self.leader.runtime.monotonic_ms() + EXPIRE_MS
         while True:
             await self.leader.runtime.sleep_ms(LOOK_AT_OWNER_MS)
-            if any(one.generation and one.generation.members for one in self.groups.values()):
+            if any(map(self._has_members, self.groups)):
                 self.leader.check_ownership_if_stale()
             if self.leader.runtime.monotonic_ms() >= expire_ms:
                 expire_ms += EXPIRE_MS
                 await self._expire()
 
+    def _has_members(self, name: str) -> bool:
+        generation, consumers = self.groups[name].generation, self.consumer_groups.get(name)
+        return bool((generation and generation.members) or (consumers and consumers.members))
+
     async def _expire(self) -> None:
         for name in expired(self.groups, self.leader.sequencer.next_tick):
+            if name not in self.groups or self._has_members(name):
+                continue
             try:
                 await self.forget(name)
             except Refused:
@@ -120,7 +145,7 @@ class LedGroupLog:
         await self._check()
         await self._submit(bodies)
 
-    async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
+    async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget | MemberRecord]) -> None:
         leader = self.leader
         answers: list[asyncio.Future[Refusal | None]] = []
         try:

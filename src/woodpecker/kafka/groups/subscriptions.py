@@ -1,11 +1,23 @@
-"""The topics to which a group's members subscribe, read from the metadata that they joined with. Pure."""
+"""Reads and writes the metadata in which classic consumers name their topics and partitions. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
-from woodpecker.kafka.groups.values import Group, Member
-from woodpecker.kafka.wire.tables import Int16, Malformed, Text, decode, message
+from woodpecker.kafka.groups.assignors import assignor_of
+from woodpecker.kafka.groups.consumer import Consumers, state_of
+from woodpecker.kafka.groups.values import Group, Member, Phase
+from woodpecker.kafka.wire.tables import (
+    Blob,
+    Int16,
+    Int32,
+    Malformed,
+    Text,
+    decode,
+    encode,
+    message,
+)
+from woodpecker.streaming.core.group_members import GroupMember, Partition
 
 CONSUMER = "consumer"  # the protocol type of consumers; Kafka Connect, for example, has another
 
@@ -16,6 +28,69 @@ class Subscription:
 
     version: Int16 = 0
     topics: Sequence[Text]
+
+
+@message
+class _WholeSubscription:
+    version: Int16 = 0
+    topics: Sequence[Text]
+    user_data: Blob | None = None
+
+
+@message
+class _AssignedTopic:
+    topic: Text
+    partitions: Sequence[Int32]
+
+
+@message
+class _Assignment:
+    version: Int16 = 0
+    topics: Sequence[_AssignedTopic]
+    user_data: Blob | None = None
+
+
+def by_topic(partitions: Iterable[Partition]) -> dict[int, list[int]]:
+    """Return the indexes of these partitions by the vcid of their topic."""
+    found: dict[int, list[int]] = {}
+    for vcid, index in partitions:
+        found.setdefault(vcid, []).append(index)
+    return found
+
+
+def as_classic(group: Consumers) -> Group:
+    """Show a group that uses the consumer protocol as a classic one.
+
+    That way permissions and administration treat both alike, and older tools can describe it.
+    """
+    if not group.members:
+        return Group(protocol_type=CONSUMER)
+    assignor = assignor_of(group.members.values())
+    return Group(
+        phase=Phase.STABLE if state_of(group) == Phase.STABLE else Phase.SYNCING,
+        generation=group.epoch,
+        protocol_type=CONSUMER,
+        protocol=assignor,
+        members={key: _classic_member(one, assignor) for key, one in group.members.items()},
+    )
+
+
+def _classic_member(member: GroupMember, assignor: str) -> Member:
+    names = {vcid: name for name, vcid, _ in member.topics}
+    subscription = _WholeSubscription(topics=sorted({*member.names, *names.values()}))
+    assigned = [
+        _AssignedTopic(topic=names[vcid], partitions=indexes)
+        for vcid, indexes in by_topic(member.assigned).items()
+        if vcid in names
+    ]
+    return Member(
+        id=member.id,
+        instance=member.instance,
+        client=member.client,
+        host=member.host,
+        protocols=((assignor, b"".join(encode(subscription, 0))),),
+        assignment=b"".join(encode(_Assignment(topics=assigned), 0)),
+    )
 
 
 def topics_of(member: Member) -> frozenset[str] | None:

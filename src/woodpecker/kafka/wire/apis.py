@@ -7,10 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from woodpecker.kafka.wire import acls_api as acls
+from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import session_api as session
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.kafka.wire import unsupported_api as unsupported
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS
 
 NEVER = 0x7FFF
@@ -50,6 +52,8 @@ class Api:
 API_VERSIONS = 18
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36
+SHARE_HEARTBEAT = 76
+STREAMS_HEARTBEAT = 88
 
 # librdkafka before 2.11.1 looks for specific versions: Produce 3 and 7, Fetch 4 and 10, ListOffsets
 # 1, OffsetFetch 1, OffsetCommit 2, and version 0 of the group APIs and of InitProducerId. It
@@ -58,7 +62,16 @@ _ALL = (
     Api(0, "Produce", records.ProduceRequest, records.ProduceResponse, 3, 8, offered=0),
     Api(1, "Fetch", records.FetchRequest, records.FetchResponse, 4, 11),
     Api(2, "ListOffsets", records.ListOffsetsRequest, records.ListOffsetsResponse, 1, 5),
-    Api(3, "Metadata", topics.MetadataRequest, topics.MetadataResponse, 0, 8),
+    Api(
+        3,
+        "Metadata",
+        topics.MetadataRequest,
+        topics.MetadataResponse,
+        0,
+        12,
+        flexible_from=9,
+        levels={9: CONSUMER_PROTOCOL},
+    ),
     Api(
         8,
         "OffsetCommit",
@@ -85,7 +98,16 @@ _ALL = (
     Api(13, "LeaveGroup", groups.LeaveGroupRequest, groups.LeaveGroupResponse, 0, 3),
     Api(14, "SyncGroup", groups.SyncGroupRequest, groups.SyncGroupResponse, 0, 3),
     Api(15, "DescribeGroups", groups.DescribeGroupsRequest, groups.DescribeGroupsResponse, 0, 4),
-    Api(16, "ListGroups", groups.ListGroupsRequest, groups.ListGroupsResponse, 0, 2),
+    Api(
+        16,
+        "ListGroups",
+        groups.ListGroupsRequest,
+        groups.ListGroupsResponse,
+        0,
+        5,
+        flexible_from=3,
+        levels={3: CONSUMER_PROTOCOL},
+    ),
     Api(17, "SaslHandshake", session.SaslHandshakeRequest, session.SaslHandshakeResponse, 0, 1),
     Api(18, "ApiVersions", session.ApiVersionsRequest, session.ApiVersionsResponse, 0, 2),
     Api(19, "CreateTopics", topics.CreateTopicsRequest, topics.CreateTopicsResponse, 2, 4),
@@ -122,5 +144,49 @@ _ALL = (
         0,
     ),
     Api(47, "OffsetDelete", groups.OffsetDeleteRequest, groups.OffsetDeleteResponse, 0, 0),
+    # This is advertised at every level, and refused below its own, for the reason given below.
+    Api(
+        68,
+        "ConsumerGroupHeartbeat",
+        consumers.ConsumerHeartbeatRequest,
+        consumers.ConsumerHeartbeatResponse,
+        0,
+        1,
+        flexible_from=0,
+    ),
+    Api(
+        69,
+        "ConsumerGroupDescribe",
+        consumers.ConsumerDescribeRequest,
+        consumers.ConsumerDescribeResponse,
+        0,
+        1,
+        flexible_from=0,
+        levels={0: CONSUMER_PROTOCOL},
+    ),
 )
 APIS = {api.key: api for api in _ALL}
+
+# These are advertised only to be refused. Otherwise librdkafka would wait in silence for a broker
+# that has them, and no client would give the server a chance to log what it wanted.
+_REFUSED = (
+    Api(
+        SHARE_HEARTBEAT,
+        "ShareGroupHeartbeat",
+        unsupported.UnreadRequest,
+        unsupported.ShareHeartbeatResponse,
+        1,
+        1,
+        flexible_from=0,
+    ),
+    Api(
+        STREAMS_HEARTBEAT,
+        "StreamsGroupHeartbeat",
+        unsupported.UnreadRequest,
+        unsupported.StreamsHeartbeatResponse,
+        0,
+        0,
+        flexible_from=0,
+    ),
+)
+REFUSED = {api.key: api for api in _REFUSED}

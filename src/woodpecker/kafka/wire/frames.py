@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, Api
+from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, REFUSED, Api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
 from woodpecker.kafka.wire.tables import Malformed, Part, encode, reader, writer
@@ -21,6 +21,11 @@ _CORRELATION = struct.Struct(">ii")
 
 class UnknownVersion(Malformed):
     """Reports an API key or version that is not supported, so no response can be encoded."""
+
+    def __init__(self, request: str, client: str) -> None:
+        super().__init__(f"{request} of client {client!r} was not offered")
+        self.request = request
+        self.client = client
 
 
 class Request(Struct, frozen=True, kw_only=True):
@@ -49,12 +54,15 @@ def read_request(data: memoryview) -> Request:
     if not _HEAD.size <= at <= len(data):
         raise Malformed(f"a client id of {size} bytes in a request of {len(data)}")
     client = str(data[_HEAD.size : at], "utf-8", "replace")
-    api = APIS.get(key)
+    api = APIS.get(key) or REFUSED.get(key)
     if api is not None and key == API_VERSIONS and not 0 <= version <= api.last:
         return Request(api=api, version=-1, correlation=correlation, client=client, body=None)
     if api is None or not api.first <= version <= api.last:
         name = f"request {key}" if api is None else api.name
-        raise UnknownVersion(f"{name} version {version} of client {client!r} was not offered")
+        raise UnknownVersion(f"{name} version {version}", client)
+    if key in REFUSED:
+        body = api.request()
+        return Request(api=api, version=version, correlation=correlation, client=client, body=body)
     is_flexible = version >= api.flexible_from
     if is_flexible:
         at, _ = skip_tags(data, at)
@@ -103,7 +111,7 @@ def versions_offered(request: Request, level: int = LEVEL) -> ApiVersionsRespons
             min_version=api.first if api.offered is None else api.offered,
             max_version=api.last_at(level),
         )
-        for api in APIS.values()
+        for api in (APIS | REFUSED).values()
         if api.last_at(level) >= api.first
     ]
     unknown = request.version < 0

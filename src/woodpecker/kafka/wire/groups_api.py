@@ -261,13 +261,16 @@ class DescribeGroupsResponse:
 
 @message
 class ListGroupsRequest:
-    pass
+    states_filter: Sequence[Text] = since(4, default=())
+    types_filter: Sequence[Text] = since(5, default=())
 
 
 @message
 class ListedGroup:
     group_id: Text
     protocol_type: Text = ""
+    group_state: Text = since(4, default="")
+    group_type: Text = since(5, default="")
 
 
 @message

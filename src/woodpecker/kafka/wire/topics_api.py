@@ -4,21 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.kafka.wire.tables import Bool, Int8, Int16, Int32, Text, message, since
+from woodpecker.kafka.wire.tables import (
+    NO_UUID,
+    Bool,
+    Int8,
+    Int16,
+    Int32,
+    Text,
+    Uuid,
+    message,
+    since,
+)
 
 NOT_ASKED = -0x80000000  # operations that the client may do: we do not say
 
 
 @message
 class MetadataTopic:
-    name: Text
+    topic_id: Uuid = since(10, default=NO_UUID)
+    name: Text | None
 
 
 @message
 class MetadataRequest:
     topics: Sequence[MetadataTopic] | None = None
     allow_auto_topic_creation: Bool = since(4, default=True)
-    include_cluster_authorized_operations: Bool = since(8, default=False)
+    include_cluster_authorized_operations: Bool = since(8, default=False, until=10)
     include_topic_authorized_operations: Bool = since(8, default=False)
 
 
@@ -44,7 +55,8 @@ class MetadataPartition:
 @message
 class MetadataTopicResponse:
     error_code: Int16 = 0
-    name: Text
+    name: Text | None  # None only from version 12 on
+    topic_id: Uuid = since(10, default=NO_UUID)
     is_internal: Bool = since(1, default=False)
     partitions: Sequence[MetadataPartition] = ()
     topic_authorized_operations: Int32 = since(8, default=NOT_ASKED)
@@ -57,7 +69,7 @@ class MetadataResponse:
     cluster_id: Text | None = since(2, default=None)
     controller_id: Int32 = since(1, default=-1)
     topics: Sequence[MetadataTopicResponse]
-    cluster_authorized_operations: Int32 = since(8, default=NOT_ASKED)
+    cluster_authorized_operations: Int32 = since(8, default=NOT_ASKED, until=10)
 
 
 @message

@@ -23,6 +23,7 @@ from woodpecker.streaming.codec.rows import from_wire, to_wire
 from woodpecker.streaming.core.archive_records import ArchiveObject, Policy
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.kept import Marks
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
@@ -69,6 +70,7 @@ class _Fold(msgspec.Struct, array_like=True):
     closed_txns: list[msgspec.Raw] = []
     aborted_txns: list[msgspec.Raw] = []
     pending_offsets: list[msgspec.Raw] = []
+    consumer_groups: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -90,6 +92,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "closed_txns": msgspec.msgpack.Decoder(tuple[tuple[Target, int], ClosedTxn]).decode,
     "aborted_txns": msgspec.msgpack.Decoder(tuple[tuple[int, int, int], AbortedTxn]).decode,
     "pending_offsets": msgspec.msgpack.Decoder(tuple[str, tuple[PendingOffset, ...]]).decode,
+    "consumer_groups": msgspec.msgpack.Decoder(tuple[str, ConsumerGroup]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 _NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS}  # by format

@@ -17,7 +17,7 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import archive_records, batch_meta, txn_records
+from woodpecker.streaming.core import archive_records, batch_meta, group_members, txn_records
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
 from woodpecker.streaming.core.values import Properties
 
@@ -206,6 +206,8 @@ _KINDS = (
     _kind(36 | REQUIRED, txn_records.TxnDecision),
     _kind(37 | REQUIRED, txn_records.TxnComplete),
     _kind(38 | REQUIRED, txn_records.TxnForget),
+    _kind(45 | REQUIRED, group_members.SetMember),
+    _kind(46 | REQUIRED, group_members.RemoveMember),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

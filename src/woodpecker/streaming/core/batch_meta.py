@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from msgspec import Struct
 
 from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
+from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation
 from woodpecker.streaming.core.txn_records import TxnRecord
 
@@ -204,6 +205,7 @@ Body = (
     | SetPolicy
     | ChangeArchives
     | TxnRecord
+    | MemberRecord
 )  # fmt: skip
 
 

@@ -22,6 +22,7 @@ from woodpecker.streaming.core import txn_records
 from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
 from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
@@ -32,6 +33,7 @@ from woodpecker.streaming.core.tables.archive import (
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, Place
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
+from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.offsets import OffsetTable
@@ -87,6 +89,7 @@ class Fold:
     closed_txns: ClosedTxnTable = field(default_factory=ClosedTxnTable)
     aborted_txns: AbortedTxnTable = field(default_factory=AbortedTxnTable)
     pending_offsets: PendingOffsetTable = field(default_factory=PendingOffsetTable)
+    consumer_groups: ConsumerGroupTable = field(default_factory=ConsumerGroupTable)
 
     @property
     def low(self) -> int:
@@ -129,8 +132,11 @@ class Fold:
                 self.open_txns.add_write(vcid, meta, body)
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
             self.groups.apply(body, meta.tick)
+            self.consumer_groups.follow(body, self.groups)
             if body.group in self.pending_offsets:
                 self.pending_offsets.overrule(body)
+        elif isinstance(body, MemberRecord):
+            self.consumer_groups.apply(body, self.groups, meta.tick)
         elif isinstance(body, txn_records.TxnRecord):
             self._apply_txn(meta, body, vcid)
         else:

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kafka.wire.examples import example
 
-from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.apis import APIS, REFUSED
 from woodpecker.kafka.wire.frames import (
     UnknownVersion,
     read_request,
@@ -120,7 +120,7 @@ def test_newer_clients_are_told_the_versions_in_the_oldest_form():
     request = read_request(memoryview(HEAD.pack(18, 4, 77, 2) + b"me\0\5flex\0"))
     answer = b"".join(write_response(request, versions_offered(request)))
     size, correlation, error, count = struct.unpack_from(">iihi", answer)
-    assert (size, correlation, error, count) == (len(answer) - 4, 77, 35, len(APIS))
+    assert (size, correlation, error, count) == (len(answer) - 4, 77, 35, len(APIS | REFUSED))
     ranges = [struct.unpack_from(">hhh", answer, 14 + 6 * n) for n in range(count)]
     assert (18, 0, 2) in ranges
     assert (0, 0, 8) in ranges  # librdkafka compresses only where Produce begins at 0

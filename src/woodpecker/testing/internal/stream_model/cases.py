@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
+from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
@@ -12,4 +13,4 @@ from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
 
-PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, RECORDS, COMPACTED, TRANSACTIONS)
+PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, CONSUMERS, RECORDS, COMPACTED, TRANSACTIONS)

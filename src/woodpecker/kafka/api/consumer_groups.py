@@ -1,0 +1,282 @@
+"""Handles ConsumerGroupHeartbeat and ConsumerGroupDescribe, the consumer protocol of KIP-848."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer
+from woodpecker.kafka.api.group_admin import proven_group
+from woodpecker.kafka.api.login import check_group, note, refusal
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
+from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
+from woodpecker.kafka.groups.subscriptions import by_topic
+from woodpecker.kafka.groups.values import MEMBERS_MAX
+from woodpecker.kafka.ports import Refused, is_name
+from woodpecker.kafka.topic_ids import topic_id, vcid_in
+from woodpecker.kafka.topic_matching import matcher
+from woodpecker.kafka.wire.consumer_groups_api import (
+    Assignment,
+    ConsumerDescribeRequest,
+    ConsumerDescribeResponse,
+    ConsumerHeartbeatRequest,
+    ConsumerHeartbeatResponse,
+    DescribedConsumer,
+    DescribedConsumerGroup,
+    NamedAssignment,
+    NamedPartitions,
+    TopicPartitions,
+)
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
+from woodpecker.streaming.core.group_members import AWAY, GroupMember, MatchedTopic, Partition
+
+SUBSCRIBED_MAX_COUNT = 10_000
+# Together these fit into every record of a member.
+IDS_MAX_BYTES, PATTERN_MAX_BYTES = 5 << 10, 10 << 10
+# A heartbeat waits only this long to learn whether its topics have changed.
+LOOKUP_WAIT_S = 1.0
+NEEDS_UPGRADE = (
+    "group.protocol=consumer needs feature level 3: run `woodpecker cluster upgrade`, "
+    "or set group.protocol=classic"
+)
+# Clients treat these errors as fatal, so the operator finds them in the log too.
+_EXPLANATIONS = {
+    Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
+    Error.UNRELEASED_INSTANCE_ID: "a running member has the same group.instance.id: stop it, "
+    "or wait until its session has ended",
+    Error.GROUP_ID_NOT_FOUND: "the group has members with group.protocol=classic: stop them all "
+    "before the first one starts with group.protocol=consumer",
+}
+
+
+class _Rejected(Refused):
+    """Reports an error that goes to the client as it is, and into the server's log."""
+
+
+# ------------------------------------------------------------------------------------ heartbeats
+
+
+async def heartbeat(
+    context: RequestContext, request: ConsumerHeartbeatRequest
+) -> ConsumerHeartbeatResponse:
+    """Let a member join, leave or continue, and tell it its partitions."""
+    try:
+        return await _heartbeat(context, request)
+    except _Rejected as rejected:
+        context.warn_of(f"group {request.group_id!r}", rejected.reason, rejected.message)
+        return ConsumerHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
+    except Refused as refused:
+        error = group_error_of(refused)
+        return ConsumerHeartbeatResponse(error_code=error, error_message=refused.message)
+
+
+async def _heartbeat(
+    context: RequestContext, request: ConsumerHeartbeatRequest
+) -> ConsumerHeartbeatResponse:
+    """Raises: Refused."""
+    name, cluster = request.group_id, context.brokers.cluster_id
+    if await context.feature_level() < CONSUMER_PROTOCOL:
+        raise _Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+    _validate(context, request)
+    check_group(context, name)
+    # From version 1 on, clients choose their ids.
+    member = request.member_id or context.runtime.token()
+    await check_newcomer(context, name, member)
+    settings = _settings(context, request)
+    topics = await _topics(context, request, settings) if request.member_epoch >= JOIN else None
+    owned = None
+    if request.topic_partitions is not None:
+        owned = frozenset(
+            (vcid_in(cluster, topic.topic_id), index)
+            for topic in request.topic_partitions
+            for index in topic.partitions
+        )
+
+    def make(call: int) -> Heartbeat:
+        return Heartbeat(
+            call=call,
+            member=member,
+            epoch=request.member_epoch,
+            instance=request.instance_id or "",
+            settings=settings,
+            topics=topics,
+            owned=owned,
+        )
+
+    answer = await context.coordinator.find(name).ask(make)
+    assert isinstance(answer, Answer)
+    if answer.error in _EXPLANATIONS:
+        raise _Rejected(answer.error, _EXPLANATIONS[answer.error])
+    assignment = [
+        TopicPartitions(topic_id=topic_id(cluster, vcid), partitions=indexes)
+        for vcid, indexes in by_topic(answer.assigned or ()).items()
+    ]
+    return ConsumerHeartbeatResponse(
+        error_code=answer.error,
+        member_id=None if answer.error else member,
+        member_epoch=answer.epoch,
+        heartbeat_interval_ms=answer.interval_ms,
+        assignment=None if answer.assigned is None else Assignment(topic_partitions=assignment),
+    )
+
+
+def _validate(context: RequestContext, request: ConsumerHeartbeatRequest) -> None:
+    """Raise _Rejected if the request can never succeed."""
+    if problem := _problem(context, request):
+        raise _Rejected(Error.INVALID_REQUEST, problem)
+    if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
+        text = f"there is no assignor {request.server_assignor[:100]!r}: use uniform or range"
+        raise _Rejected(Error.UNSUPPORTED_ASSIGNOR, text)
+    if request.subscribed_topic_regex:
+        try:
+            matcher(request.subscribed_topic_regex)
+        except Refused as refused:
+            raise _Rejected(refused.reason, refused.message) from None
+
+
+def _problem(context: RequestContext, request: ConsumerHeartbeatRequest) -> str:
+    is_joining, names = request.member_epoch == JOIN, request.subscribed_topic_names
+    pattern = request.subscribed_topic_regex
+    ids = (request.group_id, request.member_id, request.instance_id, request.rack_id)
+    ids_bytes = len("".join(filter(None, (*ids, context.session.client))).encode())
+    problems = {
+        "the group id is empty": not request.group_id,
+        "the member id is empty": not request.member_id and not is_joining,
+        "the instance id is empty": request.instance_id == "",
+        f"{request.member_epoch} is not a member epoch": request.member_epoch < AWAY,
+        "a member joins with a rebalance timeout": is_joining and request.rebalance_timeout_ms < 0,
+        "a member joins with a subscription": is_joining and names is None and pattern is None,
+        "a member joins without partitions": is_joining and bool(request.topic_partitions),
+        f"a member may name {SUBSCRIBED_MAX_COUNT} topics": len(names or ()) > SUBSCRIBED_MAX_COUNT,
+        f"a member's ids may take {IDS_MAX_BYTES} bytes together": ids_bytes > IDS_MAX_BYTES,
+        f"a pattern may take {PATTERN_MAX_BYTES} bytes": len((pattern or "").encode())
+        > PATTERN_MAX_BYTES,
+    }
+    return next((text for text, is_true in problems.items() if is_true), "")
+
+
+def _settings(context: RequestContext, request: ConsumerHeartbeatRequest) -> dict[str, Any]:
+    """Return what the request says about its member, by the names of ``GroupMember``'s fields."""
+    names, timeout_ms = request.subscribed_topic_names, request.rebalance_timeout_ms
+    given: dict[str, Any] = {
+        "rebalance_timeout_ms": None if timeout_ms < 0 else timeout_ms,
+        "assignor": request.server_assignor,
+        "pattern": request.subscribed_topic_regex,
+        "names": None if names is None else tuple(sorted(set(filter(is_name, names)))),
+    }
+    if request.member_epoch == JOIN:
+        session = context.session
+        given |= {"client": session.client, "host": session.host, "rack": request.rack_id}
+    return {name: value for name, value in given.items() if value is not None}
+
+
+async def _topics(
+    context: RequestContext, request: ConsumerHeartbeatRequest, settings: Mapping[str, Any]
+) -> tuple[MatchedTopic, ...] | None:
+    """Return the topics that the member should read, or None to keep them. Raises: Refused."""
+    known = context.coordinator.find(request.group_id).consumers.members.get(request.member_id)
+    if request.member_epoch == JOIN:
+        known = GroupMember(id="")
+    elif known is None:
+        return None
+    names, pattern = settings.get("names", known.names), settings.get("pattern", known.pattern)
+    is_new = (names, pattern) != (known.names, known.pattern)
+    try:
+        async with asyncio.timeout(None if is_new else LOOKUP_WAIT_S):
+            found = await context.topic_matcher.match(
+                names, pattern, all_topics(context), context.runtime, is_new=is_new
+            )
+    except (Refused, TimeoutError):
+        if is_new:
+            raise
+        return None  # the group goes on while the store is unreachable
+    return tuple(topic for topic in found if _is_readable(context, topic[0], names))
+
+
+def _is_readable(context: RequestContext, topic: str, names: Sequence[str]) -> bool:
+    """Return whether the user may read the topic. One that is hidden from them does not exist.
+
+    Raises:
+        Refused: The user names a topic that they see but may not read, or nothing is known yet.
+    """
+    refused = refusal(context, Right.READ, topic)
+    if refused is None:
+        return True
+    if refused.reason is Error.LEADER_NOT_AVAILABLE:
+        raise refused
+    if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED and topic in names:
+        note(context, Right.READ, topic, refused=refused.message)
+        raise _Rejected(refused.reason, refused.message)
+    return False
+
+
+# ------------------------------------------------------------------------------------ describing
+
+
+async def describe(
+    context: RequestContext, request: ConsumerDescribeRequest
+) -> ConsumerDescribeResponse:
+    """Describe groups. A classic one is not found, after which tools send DescribeGroups."""
+    groups, access = [], GroupAccess(context)
+    for name in request.group_ids:
+        try:
+            groups.append(await _described(context, name, access))
+        except Refused as refused:
+            error, text = group_error_of(refused), refused.message
+            groups.append(
+                DescribedConsumerGroup(group_id=name, error_code=error, error_message=text)
+            )
+    return ConsumerDescribeResponse(groups=groups)
+
+
+async def _described(
+    context: RequestContext, name: str, access: GroupAccess
+) -> DescribedConsumerGroup:
+    """Raises: Refused."""
+    running = await proven_group(context, name, access)
+    group, stored = running.consumers, running.log.groups.get(name)
+    if not running.uses_consumer_protocol or access.is_hidden(running.group, stored):
+        text = f"there is no group {name[:300]!r} with group.protocol=consumer"
+        raise Refused(Error.GROUP_ID_NOT_FOUND, text)
+    shown = access.shown_members(running.group, stored)
+    return DescribedConsumerGroup(
+        group_id=name,
+        group_state=state_of(group),
+        group_epoch=group.epoch,
+        assignment_epoch=group.epoch,
+        assignor_name=assignor_of(group.members.values()),
+        members=[_consumer(context, group, group.members[one.id]) for one in shown],
+    )
+
+
+def _consumer(context: RequestContext, group: Consumers, member: GroupMember) -> DescribedConsumer:
+    cluster, names = context.brokers.cluster_id, {vcid: name for name, vcid, _ in member.topics}
+
+    def named(partitions: Sequence[Partition]) -> NamedAssignment:
+        return NamedAssignment(
+            topic_partitions=[
+                NamedPartitions(
+                    topic_id=topic_id(cluster, vcid), topic_name=names[vcid], partitions=indexes
+                )
+                for vcid, indexes in by_topic(partitions).items()
+                if vcid in names
+            ]
+        )
+
+    return DescribedConsumer(
+        member_id=member.id,
+        instance_id=member.instance or None,
+        rack_id=member.rack or None,
+        member_epoch=member.epoch,
+        client_id=member.client,
+        client_host=f"/{member.host}",
+        subscribed_topic_names=member.names,
+        subscribed_topic_regex=member.pattern or None,
+        assignment=named(member.assigned),
+        target_assignment=named(group.target[member.id]),
+    )

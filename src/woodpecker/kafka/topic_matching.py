@@ -1,0 +1,111 @@
+"""Finds the topics that the subscriptions of group members name or match."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+
+from woodpecker.kafka.ports import Refused, Topics
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.group_members import MatchedTopic
+
+# A lookup reads one record from the store for each topic, so larger results are kept for longer.
+KEPT_MIN_MS, KEPT_MS_PER_TOPIC, KEPT_MAX_MS = 2_000, 100, 300_000
+PATTERN_MEMORY_BYTES = 1 << 20
+
+
+@lru_cache(maxsize=64)
+def matcher(pattern: str) -> Callable[[str], bool]:
+    """Return a test of whole topic names.
+
+    It uses RE2 like Kafka, because with Python's ``re`` one bad pattern could stall the node.
+
+    Raises:
+        Refused: INVALID_REGULAR_EXPRESSION.
+    """
+    try:
+        import re2  # noqa: PLC0415  older installations of the extra lack it
+    except ImportError:
+        text = "subscribing by pattern needs RE2 on the server: pip install google-re2"
+        raise Refused(Error.INVALID_REGULAR_EXPRESSION, text) from None
+    options = re2.Options()
+    options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY_BYTES
+    try:
+        compiled = re2.compile(pattern, options)
+    except re2.error as error:
+        reason = error.args[0]
+        reason = reason.decode(errors="replace") if isinstance(reason, bytes) else reason
+        text = f"{pattern[:200]!r} is not a valid pattern for RE2: {reason:.200}"
+        raise Refused(Error.INVALID_REGULAR_EXPRESSION, text) from None
+    return lambda name: compiled.fullmatch(name) is not None
+
+
+@dataclass(slots=True)
+class _Lookup:
+    task: asyncio.Task[Sequence[MatchedTopic] | Refused]
+    started_ms: float
+
+    def is_expired(self, now_ms: float) -> bool:
+        if not self.task.done():
+            return False
+        found = () if self.task.cancelled() else self.task.result()
+        count = 0 if isinstance(found, Refused) else len(found)
+        kept_ms = min(max(KEPT_MIN_MS, KEPT_MS_PER_TOPIC * count), KEPT_MAX_MS)
+        return now_ms >= self.started_ms + kept_ms
+
+
+class TopicMatcher:
+    """Lets members with the same subscription share their lookups. All connections share one."""
+
+    def __init__(self) -> None:
+        self._lookups: dict[tuple[tuple[str, ...], str], _Lookup] = {}
+        self._sweep_ms = 0.0
+
+    async def match(
+        self,
+        names: tuple[str, ...],
+        pattern: str,
+        topics: Topics,
+        runtime: Runtime,
+        *,
+        is_new: bool,
+    ) -> Sequence[MatchedTopic]:
+        """Return the existing topics of a subscription, in order. The caller may give up waiting.
+
+        Args:
+            topics: All topics of the service, not only those that one user sees.
+            is_new: The client has just subscribed, and may have just created the topics.
+
+        Raises:
+            Refused: The topics cannot be looked up, or the pattern is invalid.
+        """
+        now_ms = runtime.monotonic_ms()
+        if now_ms >= self._sweep_ms:
+            self._sweep_ms = now_ms + KEPT_MIN_MS
+            self._lookups = {k: v for k, v in self._lookups.items() if not v.is_expired(now_ms)}
+        known = self._lookups.get((names, pattern))
+        if known is None or known.is_expired(now_ms) or (is_new and known.task.done()):
+            task = runtime.spawn(_look_up(names, pattern, topics), "kafka subscribed topics")
+            known = self._lookups[names, pattern] = _Lookup(task, now_ms)
+        found = await asyncio.shield(known.task)
+        if isinstance(found, Refused):
+            raise Refused(found.reason, found.message)
+        return found
+
+
+async def _look_up(
+    names: tuple[str, ...], pattern: str, topics: Topics
+) -> Sequence[MatchedTopic] | Refused:
+    """Return a refusal instead of raising it, because nobody may be waiting any more."""
+    try:
+        if pattern:
+            matches, named = matcher(pattern), set(names)
+            found = [one for one in await topics.list() if one.name in named or matches(one.name)]
+        else:
+            found = list(await topics.find(names))
+    except Refused as refused:
+        return refused
+    return sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)

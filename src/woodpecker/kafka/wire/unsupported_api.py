@@ -1,0 +1,44 @@
+"""The messages with which requests for unsupported kinds of groups are refused."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from woodpecker.kafka.wire.consumer_groups_api import Assignment
+from woodpecker.kafka.wire.tables import Int8, Int16, Int32, Text, message
+
+NoArray = Sequence[Int8] | None  # never has elements, so their layout does not matter
+
+
+@message
+class UnreadRequest:
+    """Stands for a request that is refused whatever it says."""
+
+
+@message
+class ShareHeartbeatResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16
+    error_message: Text | None
+    member_id: Text | None = None
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Int32 = 0
+    assignment: Assignment | None = None
+
+
+@message
+class StreamsHeartbeatResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16
+    error_message: Text | None
+    member_id: Text = ""
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Int32 = 0
+    acceptable_recovery_lag: Int32 = 0
+    task_offset_interval_ms: Int32 = 0
+    status: NoArray = ()
+    active_tasks: NoArray = None
+    standby_tasks: NoArray = None
+    warmup_tasks: NoArray = None
+    endpoint_information_epoch: Int32 = 0
+    partitions_by_user_endpoint: NoArray = None
