@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.golden import journal_sample, stream_samples
+from tests.golden import archive_samples, journal_sample, stream_samples
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -325,6 +325,19 @@ BINARY = [
         file="stream-checkpoint.v1",
         make=lambda: encode_checkpoint(stream_samples.FOLD),
         value=stream_samples.FOLD,
+    ),
+    Golden(
+        file="stream-slice.v1", make=archive_samples.encode_slice, value=archive_samples.ENTRIES
+    ),
+    Golden(
+        file="stream-policy.v1",
+        make=lambda: encode_column(archive_samples.POLICY),
+        value=archive_samples.POLICY,
+    ),
+    Golden(
+        file="stream-archive-changes.v1",
+        make=lambda: encode_column(archive_samples.CHANGES),
+        value=archive_samples.CHANGES,
     ),
 ]
 

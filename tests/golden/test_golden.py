@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.golden.archive_samples import decode_slice
 from tests.golden.journal_sample import read_journal
 from tests.golden.samples import (
     BINARY,
@@ -43,6 +44,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-columns.v1": decode_columns,
     "stream-broadcast-sized.v1": decode_column,
     "stream-checkpoint.v1": decode_checkpoint,
+    "stream-slice.v1": decode_slice,
+    "stream-policy.v1": decode_column,
+    "stream-archive-changes.v1": decode_column,
 }
 
 

@@ -21,6 +21,7 @@ from woodpecker.cli.channel import (
     produce,
     subscriptions,
     trim,
+    verify,
 )
 from woodpecker.cli.cluster import (
     assignments,
@@ -117,7 +118,9 @@ cursors.add_to(app)
 segments.add_to(app)
 up.add_to(app)
 stream_serve.add_to(app, nodes.add_to(app))
-trim.add_to(channels.add_to(app))
+channel_group = channels.add_to(app)
+trim.add_to(channel_group)
+verify.add_to(channel_group)
 produce.add_to(app)
 consume.add_to(app)
 subscriptions.add_to(app)

@@ -32,7 +32,7 @@ KAFKA = 2  # a record batch, which is the only payload: position (seq, i), tick
 _OVERHEAD_BYTES = 48  # roughly what an entry takes beyond its messages
 
 
-class Entry(Struct, array_like=True, omit_defaults=True, gc=False):
+class Entry(Struct, array_like=True, gc=False):
     """What one batch of the log delivers [C50]. The message with index i has ``offset + i``.
 
     Compaction removes messages, but changes neither ``offset``, ``seq`` and ``tick`` nor the indexes

@@ -10,10 +10,12 @@ from tests.unit.streaming.node.kit import VCID, a_cluster, consume, one_node, pr
 
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.expiry import stored_bytes
 from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.testing.virtual import on_virtual_time
 
 OTHER = 8
@@ -174,7 +176,7 @@ async def test_a_size_in_the_create_record_and_an_age_under_compaction_delete_no
         sequencer.write_control(SetPolicy(policy=Policy(compact=True, delete=False)), vcid=VCID)
         sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
         for vcid in (9, 9, VCID):
-            await producing.put(b"x" * 1000, vcid=vcid)
+            await producing.put(b"x" * 1000, vcid=vcid, keys=[b"k"])
             await asyncio.sleep(5)
         assert start_of(member, 9) == start_of(member) == (0, 0)
 
@@ -221,6 +223,24 @@ async def test_small_slices_are_merged_and_half_dead_objects_rewritten():
         (stored,) = fold.archive_objects.values()
         assert stored.live_bytes == stored.size_bytes
         assert await archived(member) == [(at, b"%d" % at) for at in range(9)]
+
+
+@on_virtual_time
+async def test_verifying_follows_slices_that_are_replaced_meanwhile():
+    async with shared_log() as (cluster, member, producing):
+        fold = member.leader.sequencer.fold
+        await producing.put(b"a", b"b")
+        await producing.put(b"x" * 1000, vcid=OTHER)
+        await copied(member)
+        await asyncio.sleep(1)
+        verifier = ArchiveVerifier(await cluster.reader(), cluster.admin, cluster.runtime)
+        await verifier.verify(OTHER, Verified())
+        (old,) = fold.archive_objects.values()
+        member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+        await asyncio.sleep(3)
+        await cluster.log.objects.delete(name_of(old))
+        await verifier.verify(VCID, found := Verified())
+        assert (found.slices, found.messages) == (1, 2)
 
 
 @on_virtual_time

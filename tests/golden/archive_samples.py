@@ -1,0 +1,55 @@
+"""Values behind the golden files of the archive: a slice with an entry of each kind, and its records."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.codec import slices
+from woodpecker.streaming.codec.slices import Entry
+from woodpecker.streaming.core.archive_records import (
+    ArchiveObject,
+    ChangeArchives,
+    Extension,
+    Policy,
+    Replacement,
+    SetPolicy,
+    Slice,
+)
+from woodpecker.streaming.core.batch_meta import StreamColumn
+
+ENTRIES = [
+    Entry(slices.PLAIN, 5, 2, 2, 10, 100, 9, 1, 7, 200, [b"a" * 100, b"b" * 100], [], [], [], []),
+    Entry(slices.KAFKA, 8, 4, 3, 12, 102, 12, 1, 90, 5, [b"batch"], [], [], [], []),
+    Entry(slices.TRANSACTION, 12, 3, 1, 20, 110, 13, 2, 8, 9, [b"v"], [b"k"], [((b"n", b"v"),)], ["t"], [2]),
+]  # fmt: skip
+SLICE = Slice(7, 0, 326, 47, 0x2B24B87872D8DA2E, 5, 15, 10, 21, 100, 110, 90, 6, 214, 55, True)
+POLICY = StreamColumn(
+    term=5,
+    limit=99,
+    low=90,
+    vcid=1,
+    body=SetPolicy(policy=Policy(True, False, 9, 1, 2, 0.25, 3, 4)),
+)
+CHANGES = StreamColumn(
+    term=5,
+    limit=99,
+    low=90,
+    body=ChangeArchives(
+        objects=(ArchiveObject(7, 1_700_000_000_000_000, 1, 4096),),
+        extensions=(Extension(1, 10, 30, 16, 25, (SLICE,)),),
+        replacements=(Replacement(2, ((6, 0), (6, 512)), (SLICE,), 15),),
+    ),
+)
+
+
+def encode_slice() -> bytes:
+    """Two blocks."""
+    writer, data = slices.SliceWriter(1, 200), bytearray()
+    for entry in ENTRIES:
+        writer.add(entry)
+    writer.finish(7, data)
+    return bytes(data)
+
+
+def decode_slice(data: bytes) -> list[Entry]:
+    """The way back."""
+    blocks = slices.stored_blocks(memoryview(data), SLICE)
+    return [entry for block, stored in blocks for entry in slices.decode_block(stored, block)]
