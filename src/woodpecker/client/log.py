@@ -12,8 +12,8 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.objects import LogObjects
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
-from woodpecker.core.manifest import Claim, Manifest
-from woodpecker.core.options import Options, make_options
+from woodpecker.core.manifest import Claim, Manifest, Options
+from woodpecker.core.options import make_options
 from woodpecker.core.service_logs import check_free
 from woodpecker.errors import Closed, InvalidRequest, LogEnded, NotFound
 from woodpecker.runtime.opening import Opening
