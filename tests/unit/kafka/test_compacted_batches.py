@@ -82,7 +82,7 @@ def test_a_native_tombstone_is_a_null_value():
     assert [(one.value, one.headers) for one in records] == [(None, ()), (b"", ()), (b"x", mark)]
 
 
-@pytest.mark.parametrize("deltas", [[0, 1, 2, 2], [0, 1, 2, 4], [-1, 0, 1, 2]])
+@pytest.mark.parametrize("deltas", [[0, 1, 2, 2], [0, 1, 4, 3], [-1, 0, 1, 2]])
 def test_no_record_of_a_misnumbered_batch_is_shown(deltas, monkeypatch):
     monkeypatch.setattr(kafka_records, "STEP_RECORDS", 2)
     data = pack([Record(delta, 1, b"k", b"v") for delta in deltas], base_offset=0)

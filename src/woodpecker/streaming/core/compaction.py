@@ -12,6 +12,11 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.archive_records import Policy, Slice
+from woodpecker.streaming.core.tables.archive import Archive
+
 NEVER = 0  # the time on a slice that holds no tombstone which could be removed
 
 
@@ -60,3 +65,53 @@ def is_due(
         return False
     is_late = max_lag_ms is not None and dirty_age_ms >= max_lag_ms
     return is_late or dirty_bytes >= dirty_ratio * (clean_bytes + dirty_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class Due:
+    """Says what a compaction of one channel has to do.
+
+    Attributes:
+        dirty: the slices whose keys are mapped. If there are none, only tombstones are removed.
+        to_read: the slices from which messages may be removed.
+    """
+
+    dirty: tuple[Slice, ...]
+    to_read: tuple[Slice, ...]
+
+
+def what_is_due(archive: Archive, policy: Policy, now_us: int) -> Due | None:
+    """Decide by the clock whether a channel is compacted now."""
+    if not policy.compact:
+        return None
+    first = archive.at_offset(archive.clean_offset)
+    end = len(archive.slices)
+    if policy.min_compaction_lag_ms:
+        end = max(first, archive.at_tick(now_us - policy.min_compaction_lag_ms * 1000 + 1))
+    dirty, older = archive.slices[first:end], archive.slices[:end]
+    dirty_bytes = sum(_dirty_bytes(one, archive.clean_offset) for one in dirty)
+    if dirty and is_due(
+        clean_bytes=sum(one.size_bytes for one in older) - dirty_bytes,
+        dirty_bytes=dirty_bytes,
+        dirty_age_ms=(now_us - dirty[0].first_tick) // 1000,
+        dirty_ratio=policy.min_dirty_ratio,
+        max_lag_ms=policy.max_compaction_lag_ms,
+    ):
+        return Due(dirty, older)
+    expired = tuple(one for one in archive.slices if has_expired(one, policy, now_us))
+    return Due((), expired) if expired else None
+
+
+def has_expired(of: Slice, policy: Policy, now_us: int) -> bool:
+    """Whether the clean tombstones of a slice have been kept for as long as the policy asks."""
+    return tombstones_expired(
+        of.tombstones_us // 1000,
+        now_ms=now_us // 1000,
+        delete_retention_ms=policy.delete_retention_ms,
+    )
+
+
+def _dirty_bytes(of: Slice, clean_offset: int) -> int:
+    """A slice is partly clean if the key map filled up in the middle of it."""
+    dirty = of.end_offset - max(of.first_offset, clean_offset)
+    return -(-of.size_bytes * dirty // (of.end_offset - of.first_offset))

@@ -8,7 +8,7 @@ from hashlib import blake2b
 
 MAX_KEYS = 4_000_000
 SLOT_BYTES = 24  # a hash of 128 bits and an offset
-LOAD = 0.72  # this fits MAX_KEYS into 128 MiB
+LOAD = 0.72  # this fits four million keys into 128 MiB
 
 _HALVES = struct.Struct("<QQ").unpack
 

@@ -14,6 +14,7 @@ from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.merging import round_interval_ms
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.archive.compactor import Compactor
 from woodpecker.streaming.node.archive.merging import Merger
 from woodpecker.streaming.node.archive.pace import Pace
 from woodpecker.streaming.node.archive.rounds import Goal, Round
@@ -35,6 +36,7 @@ class Archiver:
         self._starts = Starts(leader)
         self._copy_pace = self._new_pace()
         self._merger = Merger(leader, self._new_pace())
+        self._compactor = Compactor(leader, self._new_pace())
         self._young: deque[tuple[float, Goal]] = deque()  # each with the time it is old enough
         self._noted_ms = float("-inf")  # when the newest goal was noted
         self._goal: Goal | None = None
@@ -63,6 +65,7 @@ class Archiver:
             await self._checked.wait()
             self._checked.clear()
             await self._attempt("merging", self._merger.run)
+            await self._attempt("compacting", self._compactor.run)
 
     async def _copy(self) -> None:
         """Run rounds until the goal is reached, or for one interval if there is a backlog."""

@@ -6,6 +6,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Protocol, TypeVar
 
 from msgspec import structs
 
@@ -88,7 +89,7 @@ class Merger:
         for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
             shared = [job for vcid in vcids for job in by_vcid[vcid]]
             # The old slices and the new object are in memory together.
-            for some in _in_portions(shared, settings.archive_object_bytes // 2):
+            for some in in_portions(shared, settings.archive_object_bytes // 2):
                 async with leader.context.archive_budget.tidying:
                     await self._write_object(some)
 
@@ -137,8 +138,17 @@ class Merger:
         return [Replacement(job.vcid, tuple(one.place for one in job.old), (made,))]
 
 
-def _in_portions(jobs: Sequence[_Job], most_bytes: int) -> Iterator[list[_Job]]:
-    portion: list[_Job] = []
+class _Sized(Protocol):
+    @property
+    def size_bytes(self) -> int: ...
+
+
+Sized = TypeVar("Sized", bound=_Sized)
+
+
+def in_portions(jobs: Sequence[Sized], most_bytes: int) -> Iterator[list[Sized]]:
+    """Group consecutive jobs up to a size. A larger job is a portion of its own."""
+    portion: list[Sized] = []
     size_bytes = 0
     for job in jobs:
         if portion and size_bytes + job.size_bytes > most_bytes:

@@ -1,0 +1,226 @@
+"""The two passes that compact one channel. ``core/compaction.py`` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from woodpecker.errors import Corrupt, NotFound
+from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, stored_blocks
+from woodpecker.streaming.core.archive_records import Policy, Slice
+from woodpecker.streaming.core.compaction import (
+    Due,
+    has_expired,
+    is_superseded,
+    may_drop_tombstone,
+)
+from woodpecker.streaming.core.key_map import MAX_KEYS, KeyMap
+from woodpecker.streaming.node.archive.keyed_entries import open_entry
+from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.leader import PchannelLeader
+
+RECORDS_A_TURN = 500  # one or two milliseconds
+ENTRY_RECORDS = 4  # opening an entry costs about as much as this many records
+
+
+class Damaged(Exception):
+    """Reports a slice that is listed and cannot be read."""
+
+    def __init__(self, of: Slice, error: Exception) -> None:
+        super().__init__(str(error))
+        self.place = of.place
+
+
+@dataclass(slots=True)
+class Cleaned:
+    """What the second pass made of one slice.
+
+    Attributes:
+        writer: the remaining messages, or None if none was removed.
+        has_new_tombstones: this compaction removed the older values of a tombstone that stays.
+        has_old_tombstones: an earlier compaction did so, and the tombstone has not expired yet.
+    """
+
+    old: Slice
+    writer: SliceWriter | None = None
+    has_new_tombstones: bool = False
+    has_old_tombstones: bool = False
+    has_unreadable: bool = False
+
+
+class Compaction:
+    """One compaction of one channel. It changes nothing; the caller records its results.
+
+    Attributes:
+        clean_offset: the channel is clean below this offset once all results are recorded.
+
+    Args:
+        loaded: the bytes of slices that have been read already, by their places.
+    """
+
+    def __init__(
+        self,
+        leader: PchannelLeader,
+        pace: Pace,
+        vcid: int,
+        policy: Policy,
+        loaded: Mapping[tuple[int, int], memoryview],
+    ) -> None:
+        self._leader = leader
+        self._pace = pace
+        self._vcid = vcid
+        self._policy = policy
+        self._loaded = loaded
+        archive = leader.sequencer.fold.archives.of(vcid)
+        self._clean_before = self.clean_offset = archive.clean_offset
+        unreadable = (one.end_offset for one in archive.slices if one.has_unreadable)
+        # No tombstone from this offset on may go. The second pass finds it exactly.
+        self._unreadable_offset = next(unreadable, 1 << 63)
+        self._work = 0
+
+    async def run(self, due: Due) -> AsyncGenerator[Cleaned, None]:
+        """Yield the result for each slice, oldest first [C63]. It ends early if the policy changes.
+
+        Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
+        """
+        most_keys = MAX_KEYS
+        keys = KeyMap(
+            min(most_keys, sum(one.messages for one in due.dirty)),
+            bytes.fromhex(self._leader.runtime.token()),
+        )
+        try:
+            for one in due.dirty:
+                if not self._is_wanted or not await self._map_slice(one, keys):
+                    break
+            for one in due.to_read:
+                if not self._is_wanted or one.first_offset >= self.clean_offset:
+                    return
+                yield await self._clean_slice(one, keys)
+        finally:
+            keys.close()
+
+    @property
+    def _is_wanted(self) -> bool:
+        return self._leader.sequencer.fold.policies.of(self._vcid) == self._policy
+
+    # --- the first pass ---
+
+    async def _map_slice(self, of: Slice, keys: KeyMap) -> bool:
+        """Put the dirty keys of a slice into the map. Return False if the map is full."""
+        async with aclosing(self._entries(of)) as blocks:
+            async for entries in blocks:
+                for entry in entries:
+                    is_dirty = entry.end_offset > self._clean_before
+                    if is_dirty and not await self._map_entry(entry, keys):
+                        return False
+        self.clean_offset = of.end_offset
+        return True
+
+    async def _map_entry(self, entry: Entry, keys: KeyMap) -> bool:
+        try:
+            for records in open_entry(entry).steps():
+                for record in records:
+                    offset = entry.offset + record.offset_delta
+                    if record.key is None or offset < self._clean_before:
+                        continue
+                    if not keys.put(record.key, offset):
+                        self.clean_offset = offset
+                        return False
+                await self._worked(len(records))
+        except Corrupt:
+            # None of its keys was mapped, and the second pass keeps it.
+            pass
+        return True
+
+    # --- the second pass ---
+
+    async def _clean_slice(self, of: Slice, keys: KeyMap) -> Cleaned:
+        cleaned, writer = Cleaned(of), self._leader.archive.new_slice(self._vcid)
+        is_expired = has_expired(of, self._policy, self._leader.sequencer.age_clock_us)
+        async with aclosing(self._entries(of)) as blocks:
+            async for entries in blocks:
+                for entry in entries:
+                    try:
+                        rest = await self._clean_entry(entry, keys, cleaned, is_expired=is_expired)
+                    except Corrupt:
+                        rest, cleaned.has_unreadable = entry, True
+                        self._unreadable_offset = min(self._unreadable_offset, entry.offset)
+                    if rest is not entry:
+                        cleaned.writer = writer
+                    if rest is not None:
+                        writer.add(rest)
+        return cleaned
+
+    async def _clean_entry(
+        self, entry: Entry, keys: KeyMap, cleaned: Cleaned, *, is_expired: bool
+    ) -> Entry | None:
+        """Return what remains of an entry. Raises: Corrupt: it cannot be unpacked."""
+        if entry.offset >= self.clean_offset:
+            return entry
+        opened, kept = open_entry(entry), bytearray()
+        for records in opened.steps():
+            for record in records:
+                offset = entry.offset + record.offset_delta
+                if record.key is None or offset >= self.clean_offset:
+                    kept.append(True)
+                elif is_superseded(offset, keys.get(record.key)):
+                    kept.append(False)
+                else:
+                    kept.append(
+                        not record.is_tombstone
+                        or self._keeps(offset, cleaned, is_expired=is_expired)
+                    )
+            await self._worked(len(records))
+        if all(kept):
+            return entry
+        rest = None
+        for rest in opened.only(kept) if any(kept) else ():
+            if rest is None:
+                await self._worked(min(len(kept), RECORDS_A_TURN))
+        return rest
+
+    def _keeps(self, offset: int, cleaned: Cleaned, *, is_expired: bool) -> bool:
+        """Return whether a tombstone stays that is its key's newest message, and note why [C64]."""
+        follows_unreadable = offset >= self._unreadable_offset
+        if may_drop_tombstone(
+            offset,
+            clean_to=self._clean_before,
+            has_expired=is_expired,
+            follows_unreadable=follows_unreadable,
+        ):
+            return False
+        if follows_unreadable:
+            return True
+        if offset >= self._clean_before or not cleaned.old.tombstones_us:
+            cleaned.has_new_tombstones = True
+        else:
+            cleaned.has_old_tombstones = True
+        return True
+
+    # --- reading ---
+
+    async def _entries(self, of: Slice) -> AsyncGenerator[list[Entry], None]:
+        """Yield a slice's entries block by block. One that expires meanwhile just ends."""
+        store = self._leader.archive
+        where = store.where(of)
+        try:
+            if of.place in self._loaded:
+                for block, data in stored_blocks(self._loaded[of.place], of, where=where):
+                    yield decode_block(data, block, where=where)
+                    await self._pace.rest()
+                return
+            async for entries in store.entries(of):
+                self._pace.start()
+                yield entries
+                await self._pace.rest()
+        except (NotFound, Corrupt) as error:
+            if self._leader.sequencer.fold.archives.of(self._vcid).find((of.place,)) is not None:
+                raise Damaged(of, error) from error
+
+    async def _worked(self, records: int) -> None:
+        # An empty step has validated the records of a large batch.
+        self._work += (records or RECORDS_A_TURN) + ENTRY_RECORDS
+        if self._work >= RECORDS_A_TURN:
+            self._work = 0
+            await self._pace.rest()

@@ -1,0 +1,162 @@
+"""Finds the channels that are due for compaction, and records what their compactions produce."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, aclosing
+from dataclasses import dataclass, field
+from itertools import groupby
+
+from msgspec import structs
+
+from woodpecker.streaming.core.archive import MOST_SLICES
+from woodpecker.streaming.core.archive_records import Policy, Replacement, Slice
+from woodpecker.streaming.core.compaction import NEVER, Due, what_is_due
+from woodpecker.streaming.node.archive.compaction import Cleaned, Compaction, Damaged
+from woodpecker.streaming.node.archive.merging import in_portions
+from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.leader import PchannelLeader
+
+CHANNELS_A_TURN = 50
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(frozen=True, slots=True)
+class _Job:
+    vcid: int
+    policy: Policy
+    due: Due
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(one.size_bytes for one in self.due.to_read)
+
+
+class Compactor:
+    """Compacts the channels of one leader. It must not run at the same time as merging."""
+
+    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+        self._leader = leader
+        self._pace = pace
+        self._damaged: set[tuple[int, int]] = set()  # the places of slices that cannot be read
+
+    async def run(self) -> None:
+        """Compact whatever is due. Raises: WoodpeckerError: try again later."""
+        leader = self._leader
+        # Small channels share their reads and their new object, because each request is billed.
+        most_bytes = leader.settings.archive_object_bytes // 2
+        for jobs in in_portions(await self._jobs(), most_bytes):
+            async with leader.context.archive_budget.tidying:
+                loaded: Mapping[tuple[int, int], memoryview] = {}
+                if sum(job.size_bytes for job in jobs) <= most_bytes:
+                    slices = (one for job in jobs for one in job.due.to_read)
+                    loaded = await leader.archive.read_many(slices)
+                with _Output(leader) as output:
+                    for job in jobs:
+                        await self._compact(job, loaded, output)
+                    await output.flush()
+
+    async def _jobs(self) -> list[_Job]:
+        sequencer, jobs = self._leader.sequencer, []
+        self._pace.start()
+        for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.items()), 1):
+            due = what_is_due(sequencer.fold.archives.of(vcid), policy, sequencer.age_clock_us)
+            if due is not None and self._damaged.isdisjoint(one.place for one in due.to_read):
+                jobs.append(_Job(vcid, policy, due))
+            if number % CHANNELS_A_TURN == 0:
+                await self._pace.rest()
+        return sorted(jobs, key=lambda job: job.size_bytes)
+
+    async def _compact(
+        self, job: _Job, loaded: Mapping[tuple[int, int], memoryview], output: _Output
+    ) -> None:
+        self._pace.start()
+        compaction = Compaction(self._leader, self._pace, job.vcid, job.policy, loaded)
+        try:
+            async with aclosing(compaction.run(job.due)) as results:
+                async for cleaned in results:
+                    output.add(job, cleaned, min(compaction.clean_offset, cleaned.old.end_offset))
+                    # After a refusal, older values would outlive the tombstones in later slices.
+                    if output.is_full and job.vcid in await output.flush():
+                        return
+                    self._pace.start()
+        except Damaged as error:
+            name = self._leader.name
+            _log.error("%s: channel %d is no longer compacted: %s", name, job.vcid, error)
+            self._damaged.add(error.place)
+
+
+@dataclass(slots=True)
+class _Pending:
+    """The results for one channel that are not recorded yet.
+
+    Attributes:
+        slices: for each old slice its successor, if it has one, and whether that gets a new time.
+    """
+
+    policy: Policy
+    clean_offset: int = 0
+    slices: dict[tuple[int, int], tuple[Slice | None, bool]] = field(default_factory=dict)
+
+
+class _Output(ExitStack):
+    """Collects the results of compactions in an object, and records them channel by channel."""
+
+    def __init__(self, leader: PchannelLeader) -> None:
+        super().__init__()
+        self.is_full = False
+        self._leader = leader
+        self._new = self.enter_context(leader.archive.new_object())
+        self._pending: dict[int, _Pending] = {}
+
+    def add(self, job: _Job, cleaned: Cleaned, clean_offset: int) -> None:
+        """Take the result for the channel's next slice."""
+        old, writer = cleaned.old, cleaned.writer
+        pending = self._pending.setdefault(job.vcid, _Pending(job.policy))
+        pending.clean_offset = clean_offset
+        made = old if writer is None else self._new.add(writer) if writer.size_bytes else None
+        if made is not None:
+            tombstones_us = old.tombstones_us if cleaned.has_old_tombstones else NEVER
+            made = structs.replace(
+                made, tombstones_us=tombstones_us, has_unreadable=cleaned.has_unreadable
+            )
+        if made != old or cleaned.has_new_tombstones:
+            pending.slices[old.place] = made, cleaned.has_new_tombstones
+        most_bytes = self._leader.settings.archive_object_bytes // 2
+        self.is_full = self._new.size_bytes >= most_bytes or len(pending.slices) >= MOST_SLICES
+
+    async def flush(self) -> set[int]:
+        """Write the object, sequence the replacements, and return the vcids that were refused."""
+        store, pending = self._leader.archive, self._pending
+        await store.write(self._new)
+        # Only listed slices are named, so the policy alone decides, and it admits either all of a
+        # channel's replacements or none [C63].
+        changes = [one for vcid in pending for one in self._replacements(vcid)]
+        policies = {vcid: one.policy for vcid, one in pending.items()}
+        admitted = store.replace(changes, [self._new], policies)
+        self.close()
+        self._new = self.enter_context(store.new_object())
+        self._pending, self.is_full = {}, False
+        return {one.vcid for one in changes} - {one.vcid for one in admitted}
+
+    def _replacements(self, vcid: int) -> Iterator[Replacement]:
+        """Yield one for each run of adjacent slices, leaving out those that have expired."""
+        sequencer, pending = self._leader.sequencer, self._pending[vcid]
+        archive = sequencer.fold.archives.of(vcid)
+        clean_offset = archive.clean_offset
+        for is_changed, group in groupby(archive.slices, lambda one: one.place in pending.slices):
+            if not is_changed:
+                continue
+            run = list(group)
+            made = tuple(
+                structs.replace(one, tombstones_us=sequencer.clock_us) if is_new else one
+                for one, is_new in (pending.slices[old.place] for old in run)
+                if one is not None
+            )
+            # They may go into several records, of which a crash can leave only the first.
+            clean_offset = min(pending.clean_offset, run[-1].end_offset)
+            yield Replacement(vcid, tuple(old.place for old in run), made, clean_offset)
+        if clean_offset < pending.clean_offset:
+            yield Replacement(vcid, (), (), pending.clean_offset)

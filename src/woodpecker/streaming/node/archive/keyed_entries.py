@@ -1,0 +1,105 @@
+"""Shows compaction the keys of an entry, native or Kafka's, and builds a copy with fewer messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import compress
+from typing import TypeVar
+
+from msgspec import structs
+
+from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
+from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedRecord, OpenBatch, read_head
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.codec.slices import KAFKA, Entry
+from woodpecker.streaming.core.values import is_tombstone
+from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.node.read.log_batch import size_of
+
+T = TypeVar("T")
+
+
+class KafkaEntry:
+    """An entry that holds one record batch.
+
+    Raises:
+        Corrupt: the batch cannot be unpacked.
+        InvalidRequest: a library is missing. The batch must not be taken for unreadable, because
+            another leader could read it later, and would then drop the tombstones after it.
+    """
+
+    def __init__(self, entry: Entry) -> None:
+        if not is_installed():
+            raise InvalidRequest(HOW_TO_GET)
+        self._entry = entry
+        self._batch = OpenBatch(entry.payloads[0])
+
+    def steps(self) -> Iterator[list[KeyedRecord]]:
+        """Yield the messages in short lists. Raises: Corrupt, before any message is yielded."""
+        return self._batch.steps()
+
+    def only(self, kept: bytearray) -> Iterator[Entry | None]:
+        """Yield None after each step, and at last the entry with the messages that ``kept`` marks."""
+        marks = iter(kept)
+        for records in self._batch.steps():
+            for record, is_kept in zip(records, marks, strict=False):
+                if is_kept:
+                    self._batch.keep(record)
+            yield None
+        data = self._batch.rebuilt()
+        head = read_head(data)
+        yield structs.replace(
+            self._entry, span=head.span, messages=head.count, size_bytes=len(data), payloads=[data]
+        )
+
+
+class NativeEntry:
+    """An entry that holds native messages. It has the same methods as ``KafkaEntry``."""
+
+    def __init__(self, entry: Entry) -> None:
+        self._entry = entry
+        self._indexes = entry.indexes or range(entry.messages)
+
+    def steps(self) -> Iterator[list[KeyedRecord]]:
+        entry, indexes = self._entry, self._indexes
+        keys = entry.keys or [b""] * entry.messages
+        properties = entry.properties or [()] * entry.messages
+        for first in range(0, entry.messages, STEP_RECORDS):
+            yield [
+                KeyedRecord(
+                    indexes[at],
+                    keys[at] or None,
+                    is_tombstone(entry.payloads[at], properties[at]),
+                    0,
+                    0,
+                    0,
+                )
+                for at in range(first, min(first + STEP_RECORDS, entry.messages))
+            ]
+
+    def only(self, kept: bytearray) -> Iterator[Entry | None]:
+        def marked(column: Sequence[T]) -> list[T]:
+            return list(compress(column, kept))
+
+        entry, indexes = self._entry, marked(self._indexes)
+        messages = Messages(
+            payloads=marked(entry.payloads),
+            keys=marked(entry.keys),
+            properties=marked(entry.properties),
+        )
+        yield structs.replace(
+            entry,
+            span=indexes[-1] + 1,
+            messages=len(indexes),
+            size_bytes=size_of(messages),
+            payloads=messages.payloads,
+            keys=messages.keys,
+            properties=messages.properties,
+            types=marked(entry.types),
+            indexes=indexes if indexes[-1] >= len(indexes) else (),
+        )
+
+
+def open_entry(entry: Entry) -> KafkaEntry | NativeEntry:
+    """Open an entry of any kind. Raises: the errors of ``KafkaEntry``."""
+    return KafkaEntry(entry) if entry.kind == KAFKA else NativeEntry(entry)
