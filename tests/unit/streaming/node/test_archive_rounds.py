@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.unit.streaming.node.kit import VCID, a_cluster, consume, one_node, produce, until
-from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.records import FEATURES
