@@ -71,6 +71,8 @@ def test_without_the_extra_its_name_is_told(tmp_path, args) -> None:
         (("coordinator", "serve", "--beat-ms", "9000"), "a third of session_ttl_ms"),
         (("consume", "x", "--follow", "--to", "tail"), "leave out --to"),
         (("channel", "create", "x", "--attribute", "y"), "KEY=TEXT"),
+        (("channel", "alter", "x", "--delete-retention-ms", "1h"), "give --compact"),
+        (("produce", "x", "--delete", "--key", "k"), "each line is a key"),
     ],
 )
 def test_what_cannot_be_meant_is_refused(tmp_path, args, said) -> None:
