@@ -42,11 +42,10 @@ CHANGES = StreamColumn(
 
 def encode_slice() -> bytes:
     """Two blocks."""
-    writer, data = slices.SliceWriter(1, 200), bytearray()
+    writer = slices.SliceWriter(1, 200)
     for entry in ENTRIES:
         writer.add(entry)
-    writer.finish(7, data)
-    return bytes(data)
+    return b"".join(writer.finish(7, 0)[1])
 
 
 def decode_slice(data: bytes) -> list[Entry]:

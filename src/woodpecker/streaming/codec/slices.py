@@ -122,28 +122,29 @@ class SliceWriter:
         self._first = (0, 0, 0)  # offset, seq and tick
         self._messages = 0
 
-    def add(self, entry: Entry) -> None:
-        """Append an entry, which must not change afterwards."""
+    def add(self, entry: Entry) -> bool:
+        """Append an entry, which must not change afterwards. Return whether a block was encoded."""
         self._entries.append(entry)
         self.content_bytes += entry.size_bytes
         self.size_bytes += entry.size_bytes + _OVERHEAD_BYTES + 2 * len(entry.payloads)
-        if self.size_bytes - self._stored_bytes >= self._block_bytes:
+        is_full = self.size_bytes - self._stored_bytes >= self._block_bytes
+        if is_full:
             self._cut_block()
+        return is_full
 
-    def finish(self, token: int, into: bytearray) -> Slice:
-        """Append the slice to the bytes of the object ``token``. It must have an entry."""
+    def finish(self, token: int, at: int) -> tuple[Slice, list[bytes]]:
+        """Describe the slice as it will lie in an object, and return its bytes in parts.
+
+        The writer must have an entry, and cannot be used afterwards.
+        """
         if self._entries:
             self._cut_block()
         index = MAGIC + bytes((FORMAT,)) + _encode((self.vcid, self._index))
-        at, last = len(into), self._index[-1]
-        into += index
-        self._blocks.reverse()
-        while self._blocks:
-            into += self._blocks.pop()
-        return Slice(
+        parts, self._blocks, last = [index, *self._blocks], [], self._index[-1]
+        stored = Slice(
             token=token,
             at=at,
-            size_bytes=len(into) - at,
+            size_bytes=len(index) + self._stored_bytes,
             index_bytes=len(index),
             digest=xxh3_64_intdigest(index),
             first_offset=self._first[0],
@@ -156,6 +157,7 @@ class SliceWriter:
             messages=self._messages,
             content_bytes=self.content_bytes,
         )
+        return stored, parts
 
     def _cut_block(self) -> None:
         entries, self._entries = self._entries, []

@@ -28,7 +28,8 @@ def written(compression=NONE):
     writer, data = SliceWriter(1, 200, compression), bytearray(b"before")
     for entry in ENTRIES:
         writer.add(entry)
-    return data, writer.finish(7, data)
+    stored, parts = writer.finish(7, len(data))
+    return data + b"".join(parts), stored
 
 
 @pytest.mark.parametrize("compression", [NONE, ZSTD, LZ4])

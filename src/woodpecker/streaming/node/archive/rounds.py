@@ -228,7 +228,7 @@ class Round:
         else:
             entry = copying.entry_of(batch, offset)
         if entry is not None:
-            self._add(channel, entry)
+            await self._add(channel, entry)
 
     async def _has_expired(self, channel: _Channel, end_seq: int, last_tick: int) -> bool:
         known = self._fold.vchannels.get(channel.vcid)
@@ -240,7 +240,7 @@ class Round:
             self._pace.start()
         return channel.expiry.covers(end_seq, last_tick)
 
-    def _add(self, channel: _Channel, entry: Entry) -> None:
+    async def _add(self, channel: _Channel, entry: Entry) -> None:
         writers = channel.writers
         if (
             not writers
@@ -249,7 +249,9 @@ class Round:
             writers.append(self._leader.archive.new_slice(channel.vcid))
             if len(writers) == MOST_SLICES:
                 self._room_bytes = 0
-        writers[-1].add(entry)
+        if writers[-1].add(entry):
+            # Equally busy channels fill their blocks at the same moment.
+            await self._pace.rest()
         self._room_bytes -= entry.size_bytes + ENTRY_BYTES + 40 * len(entry.payloads)
 
     def _close_channels(self, end: tuple[int, int]) -> None:

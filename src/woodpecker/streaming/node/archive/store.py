@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
+from collections import deque
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -17,6 +19,7 @@ from operator import attrgetter
 from typing import TypeVar
 
 from msgspec import structs
+from xxhash import xxh3_128_digest
 
 from woodpecker import Log
 from woodpecker.codec.compression import NONE, Buffer
@@ -43,6 +46,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 READ_BYTES = 4 << 20  # background work reads this much with one request
 READS_AT_ONCE = 4
+JOIN_BYTES = 512 << 10
 GAP_BYTES = 4 << 10  # slices that are this close are read with one request
 
 T = TypeVar("T")
@@ -52,27 +56,29 @@ class NewObject:
     """An object that is being filled with slices. ``ArchiveStore.new_object`` makes one.
 
     Attributes:
+        size_bytes: the size of the slices that were added.
+        parts: their bytes, until the object is written.
         stored: its description once it has been written and read back, and None until then.
     """
 
     def __init__(self, token: int) -> None:
         self.token = token
-        self.data = bytearray()
+        self.size_bytes = 0
+        self.parts: deque[Buffer] = deque()
         self.stored: ArchiveObject | None = None
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of the slices that were added and are not yet written."""
-        return len(self.data)
 
     def add(self, writer: SliceWriter) -> Slice:
         """Finish a slice that has at least one entry, and append it."""
-        return writer.finish(self.token, self.data)
+        made, parts = writer.finish(self.token, self.size_bytes)
+        self.parts += parts
+        self.size_bytes += made.size_bytes
+        return made
 
     def add_copy(self, old: Slice, data: Buffer) -> Slice:
         """Append the unchanged bytes of a slice of another object."""
-        moved = structs.replace(old, token=self.token, at=len(self.data))
-        self.data += data
+        moved = structs.replace(old, token=self.token, at=self.size_bytes)
+        self.parts.append(data)
+        self.size_bytes += old.size_bytes
         return moved
 
 
@@ -209,24 +215,40 @@ class ArchiveStore:
 
         Raises: Unavailable, OutcomeUnknown; Corrupt if other bytes come back.
         """
-        if not new.data:
+        if not new.parts:
             return
-        data, new.data = new.data, bytearray()
+        data = await self._joined(new)
         storage = await self._objects.current_storage()
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
         name = archive.name_of(stored)
         self.written.append(stored)
-        await self._objects.put(name, memoryview(data).toreadonly(), storage=storage)
+        await self._objects.put(name, data, storage=storage)
         self.written_bytes += len(data)
 
         async def read_back(at: int) -> None:
             back = await self._objects.read(name, start=at, length=READ_BYTES, storage=storage)
-            if len(back) != min(READ_BYTES, len(data) - at) or not data.startswith(back, at):
+            # Comparing memoryviews goes byte by byte, and takes far longer than two digests.
+            if xxh3_128_digest(back) != xxh3_128_digest(data[at : at + READ_BYTES]):
                 where = f"log {self._name!r} object {name}"
                 raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
 
         await self._several_at_once(read_back, range(0, len(data), READ_BYTES))
         new.stored = stored
+
+    async def _joined(self, new: NewObject) -> memoryview:
+        """Join the parts of an object in steps, because touching new memory is slow.
+
+        Unlike a bytearray, a mapping is not touched when it is made, and leaves no hole in the heap.
+        """
+        data, stepped = mmap.mmap(-1, new.size_bytes, flags=mmap.MAP_PRIVATE), 0
+        while new.parts:
+            part = memoryview(new.parts.popleft())
+            for at in range(0, len(part), JOIN_BYTES):
+                data.write(part[at : at + JOIN_BYTES])
+                if data.tell() - stepped >= JOIN_BYTES:
+                    stepped = data.tell()
+                    await self._runtime.sleep_ms(0)
+        return memoryview(data).toreadonly()
 
     def extend(self, changes: Iterable[Extension], new: Iterable[NewObject]) -> list[Extension]:
         """Sequence the extensions that are admitted, at most one for each channel, and return them.
