@@ -19,10 +19,10 @@ from operator import attrgetter
 from typing import TypeVar
 
 from msgspec import structs
-from xxhash import xxh3_128_digest
 
 from woodpecker import Log
 from woodpecker.codec.compression import NONE, Buffer
+from woodpecker.codec.records import digest_of
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -228,7 +228,7 @@ class ArchiveStore:
         async def read_back(at: int) -> None:
             back = await self._objects.read(name, start=at, length=READ_BYTES, storage=storage)
             # Comparing memoryviews goes byte by byte, and takes far longer than two digests.
-            if xxh3_128_digest(back) != xxh3_128_digest(data[at : at + READ_BYTES]):
+            if digest_of(back) != digest_of(data[at : at + READ_BYTES]):
                 where = f"log {self._name!r} object {name}"
                 raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
 
