@@ -169,3 +169,16 @@ async def test_a_stored_mark_is_understood(tmp_path):
     await (await disk.open(7)).close()
     await disk.close()
     assert path.read_bytes() == b"own".ljust(4096, b"\0")
+
+
+async def test_a_spare_that_no_new_file_needs_is_deleted(used, monkeypatch):
+    monkeypatch.setattr(disk_files, "SPARE_S", 0.2)
+    for segment in (8, 9):
+        used.writer = Writer(used.incarnation, segment_id=segment, name=NAME)
+        for _ in range(2):
+            await used.append(400_000)
+    before = used.current
+    await used.node.set_floor(used.writer.log_id, 10)
+    async with asyncio.timeout(20):
+        while before.exists() or before.with_suffix(".new").exists():
+            await asyncio.sleep(0.02)

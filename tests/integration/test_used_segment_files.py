@@ -185,3 +185,16 @@ async def test_beyond_a_limit_a_trim_frees_space_at_once(
     monkeypatch.setattr(spares, limit, value)
     await trimmed(client, await sealed(client))
     assert with_old_bytes(tmp_path) == []
+
+
+async def test_a_nearly_idle_log_gives_the_rest_of_its_spare_back(client, tmp_path, monkeypatch):
+    log = await trimmed(client, await sealed(client))
+    monkeypatch.setattr(spares, "KEEP_MS", 50)
+    async with await log.open_writer() as writer:
+        await writer.append(b"new")
+        async with asyncio.timeout(20):
+            while with_old_bytes(tmp_path):
+                await asyncio.sleep(0.02)
+        await writer.append(b"newer" * 2000)
+        assert await read_all(log) == [b"new", b"newer" * 2000]
+    await log.verify()

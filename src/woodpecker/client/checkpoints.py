@@ -7,6 +7,7 @@ from dataclasses import replace
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.environment import Environment
 from woodpecker.client.sealed_objects import read_register
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
 from woodpecker.errors import Corrupt
@@ -61,7 +62,23 @@ async def register_after(env: Environment, manifest: Manifest, segment: Segment)
         register, key = manifest.register, manifest.register_key
         return await env.history(manifest).load_register(register, key)
     before = await register_before(env, manifest, segment)
+    if segment.kind is Kind.OBJECT and not await _has_facts(env, manifest, segment):
+        return before
     return (await scan_blocks(env, manifest, segment)).register(before)
+
+
+async def _has_facts(env: Environment, manifest: Manifest, segment: Segment) -> bool:
+    """Whether a CLOSED segment may change the register. The header of its last block tells."""
+    assert segment.end is not None
+    source = env.source(manifest, segment)
+    try:
+        async with closing(source.blocks(max(segment.base_seq, segment.end.seq - 1))) as blocks:
+            async for block in blocks:
+                if block.header.digest.hex() == segment.end.digest:
+                    return block.header.has_facts or block.header.facts_before
+    finally:
+        await source.close()
+    return True
 
 
 def last_closed(manifest: Manifest) -> Segment | None:

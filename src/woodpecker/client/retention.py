@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -26,6 +26,8 @@ from woodpecker.segments.prefetch import closing
 
 HOLD_TRIES = 3
 DROP_SEGMENTS = 256  # forgotten by one change of the manifest
+
+Ignoring = Callable[[str], bool] | None
 
 _log = logging.getLogger("woodpecker.background")
 
@@ -50,12 +52,14 @@ async def trim(
     before: int,
     hold: bool = False,
     dry_run: bool = False,
+    ignoring: Ignoring = None,
 ) -> TrimReport:
     """Drop all entries below seq ``before``.
 
     Args:
         hold: go no further than the lowest cursor; without it cursors are passed.
         dry_run: change nothing, tell what would go.
+        ignoring: with ``hold``, says by its name whether a cursor may be passed anyway.
     Raises:
         InvalidRequest: no seq. OutOfRange(tail=): beyond what is readable. NotFound: no such log.
         Conflict: with ``hold``, retention was at work all the time; try again. Unavailable, ...
@@ -69,7 +73,7 @@ async def trim(
             f"log {name!r} cannot be trimmed before seq {before}: its tail is {visible}",
             tail=visible,
         )
-    target, holder = await _held(env, manifest, before) if hold else (before, None)
+    target, holder = await _held(env, manifest, before, ignoring) if hold else (before, None)
     report = await on_kept(
         env, manifest, lambda now: _report(env, now, target, holder, dry_run=dry_run)
     )
@@ -77,7 +81,7 @@ async def trim(
         return report
     with env.observer.span(Operation.TRIM, log=name):
         if hold:
-            changed = await _trim_held(env, manifest, before, visible)
+            changed = await _trim_held(env, manifest, before, visible, ignoring)
         else:
             changed = await _change(env, manifest, before, visible)
     env.hub.work(name)
@@ -215,7 +219,9 @@ async def _target(env: Environment, manifest: Manifest, now_us: int | None) -> i
 # --- with cursors ------------------------------------------------------------------------------------
 
 
-async def _trim_held(env: Environment, manifest: Manifest, before: int, visible: int) -> Manifest:
+async def _trim_held(
+    env: Environment, manifest: Manifest, before: int, visible: int, ignoring: Ignoring = None
+) -> Manifest:
     """Publish the intention, read the cursors, trim to the lower. Raises: Conflict."""
     for attempt in range(1, HOLD_TRIES + 1):
         token = env.runtime.token()
@@ -224,7 +230,7 @@ async def _trim_held(env: Environment, manifest: Manifest, before: int, visible:
         )
         if pending.trim_token != token:
             return pending  # trimmed so far already
-        target, _ = await _held(env, manifest, before)
+        target, _ = await _held(env, manifest, before, ignoring)
         try:
             return await _change(env, manifest, target, visible, token=token)
         except Conflict:
@@ -241,7 +247,9 @@ async def _withdraw(env: Environment, manifest: Manifest) -> None:
     await env.catalog.change(manifest.name, command)
 
 
-async def _held(env: Environment, manifest: Manifest, before: int) -> tuple[int, str | None]:
+async def _held(
+    env: Environment, manifest: Manifest, before: int, ignoring: Ignoring
+) -> tuple[int, str | None]:
     """How far the cursors let a trim go, and which one holds it."""
     lowest, holder = before, None
     async for stored in cursors_of(env).all(manifest.log_id):
@@ -249,7 +257,7 @@ async def _held(env: Environment, manifest: Manifest, before: int) -> tuple[int,
         holders = holders_of(stored.name, stored.cursor)
         if holders is not None and not holds.active(holders, env.runtime.now_us() // 1000):
             continue
-        if stored.cursor.position < lowest:
+        if stored.cursor.position < lowest and not (ignoring and ignoring(stored.name)):
             lowest, holder = stored.cursor.position, stored.name
     return lowest, holder
 

@@ -35,7 +35,9 @@ async def recover_log(
         Corrupt, Unavailable: it cannot be recovered, and ``accept_loss`` is not given.
         Fenced: somebody opened the log meanwhile. NotFound.
     """
-    manifest, owner = await raise_epoch(env, name, log_id=log_id)
+    # A service cannot open a log whose buffer is lost, so this is the only way to get it back.
+    claim = (await env.catalog.read(name, log_id=log_id)).claim if accept_loss else None
+    manifest, owner = await raise_epoch(env, name, claim=claim, log_id=log_id)
     segment = manifest.open_segment
     if segment is None:
         return RecoverReport(next_seq=manifest.next_seq, loss=None)

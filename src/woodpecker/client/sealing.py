@@ -28,6 +28,7 @@ from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import has_grown
+from woodpecker.core.space import may_stay_unsealed
 from woodpecker.core.transitions import apply
 from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS, upload_bytes
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown
@@ -61,6 +62,7 @@ async def seal_log(
         settle_ms: leave those closed less than this ago to the process that closed them; by a clock
             that is further away from ours than that, it says nothing.
         leave_ms: likewise, leave them to the nodes that hold them, where there are any to be asked.
+            Unless it is 0, segments that will probably be trimmed soon are left unsealed too.
         once: only those that one change of the manifest seals.
     Raises: NotFound: the log is gone. Unavailable, OutcomeUnknown: again later. Corrupt: damage.
     Cancellation: nothing is lost; the next call goes on.
@@ -72,6 +74,8 @@ async def seal_log(
         if segment is None:
             return count
         if _is_younger(env, segment, settle_ms):
+            return count
+        if leave_ms and may_stay_unsealed(manifest, segment, env.runtime.now_us() // 1000):
             return count
         if _is_younger(env, segment, leave_ms) and await hand_over(env, manifest, segment):
             return count

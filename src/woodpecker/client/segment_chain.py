@@ -125,6 +125,11 @@ class SegmentChain:
         return self._open.segment.id
 
     @property
+    def open_bytes(self) -> int:
+        """The size of the blocks in the open segment, or 0 if none is open."""
+        return 0 if self._open is None else self._open.bytes
+
+    @property
     def has_blocks(self) -> bool:
         """Whether the open segment has any block."""
         return self._open is not None and self._open.blocks > 0

@@ -36,6 +36,11 @@ def is_worth_keeping(
     )
 
 
+def is_wasted(written_bytes: int) -> bool:
+    """Whether a segment should give back the rest of its spare, having got so much in ``KEEP_MS``."""
+    return written_bytes < LEAST_BYTES
+
+
 def is_journal_worth_keeping(written_share: float, *, kept: int, free_bytes: int) -> bool:
     """Whether one more journal file waits; one that was hardly written has new blocks still."""
     return written_share >= 1 / 2 and kept < PER_JOURNAL and free_bytes >= FREE_BYTES

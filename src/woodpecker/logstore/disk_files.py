@@ -30,6 +30,7 @@ from woodpecker.runtime.threads import Lane, Threads, post
 
 READ_KEEP_BYTES = 64 << 20
 THREADS = 4
+SPARE_S = spares.KEEP_MS / 1000
 
 _SUFFIX, _NEW = ".journal", ".new"
 _MODE = 0o600  # journals hold what users wrote: no business of other users of the machine
@@ -110,6 +111,13 @@ class DirectoryDisk:
         await self._names.start(lambda: _delete(path, spare))
         if spare is not None:
             self._spares.append(spare)
+            asyncio.get_running_loop().call_later(SPARE_S, self._expire, spare)
+
+    def _expire(self, spare: _Spare) -> None:
+        """Delete a spare that no new file has needed, so that a quiet node frees its space."""
+        if spare in self._spares and self._lock >= 0:
+            self._spares.remove(spare)
+            self._names.put(lambda: _delete_spare(spare))
 
     def free_bytes(self) -> tuple[int, int]:
         stat = os.statvfs(self.path)
@@ -288,6 +296,11 @@ def _open(path: Path, end: int | None = None) -> DataFile:
         file.close()
         raise
     return file
+
+
+def _delete_spare(spare: _Spare) -> None:
+    with suppress(OSError):  # the next start deletes it
+        spare.path.unlink()
 
 
 def _delete(path: Path, spare: _Spare | None) -> None:

@@ -77,6 +77,13 @@ class Preallocation:
         """Whether a background allocation is pending."""
         return self._is_asked
 
+    def cut(self, end: int) -> None:
+        """Free the space from ``end`` on. Raises: OSError."""
+        with self._lock:
+            if not self._is_closed:
+                os.ftruncate(self._file.fd, end)
+                self.end = end
+
     def close(self) -> None:
         with self._lock:
             self._is_closed = True
@@ -124,6 +131,11 @@ class ZeroAhead:
         if end > self.end:
             with self._lock:
                 self.end = max(self.end, end)
+
+    def cut(self, end: int) -> None:
+        """Forget that the space from ``end`` on has been written before."""
+        with self._lock:
+            self.end = end
 
     def ask(self, position: int) -> None:
         """Schedule more zeroing after a small block, so that the next blocks overwrite zeros."""
@@ -284,6 +296,16 @@ class Appender:
         )
         with suppress(OSError):
             self.side.write_hint(hint)
+
+    def shrink(self) -> None:
+        """Free the space behind the last block. Call it on the lane, between two blocks."""
+        # A block that failed may lie there, and a take-over may count it.
+        if self.is_stopped or self.is_parked:
+            return
+        self._space_due_at = self.position.offset
+        self.zeros.cut(self.position.offset)
+        with suppress(OSError):  # the space is freed later, when the segment is closed
+            self.room.cut(self.position.offset)
 
     @property
     def is_parked(self) -> bool:

@@ -13,6 +13,7 @@ from mmap import mmap
 from msgspec import Struct
 
 from woodpecker.codec.block import PackedBlock
+from woodpecker.core import spares
 from woodpecker.core.file_rules import INLINE_MAX_BYTES, Pace, Step, padded
 from woodpecker.core.manifest import End, Segment
 from woodpecker.errors import (
@@ -154,6 +155,7 @@ class FileWriter:
         self._submitted_bytes = appender.position.offset
         self._failure: Callable[[], WoodpeckerError] | None = None
         self._watch: asyncio.Task[None] | None = None
+        self._spare_timer: asyncio.TimerHandle | None = None
         self._has_begun = False
         self._is_released = False
         disk.used(self)
@@ -161,6 +163,21 @@ class FileWriter:
     def begin(self, segment: Segment) -> None:
         self._has_begun = True
         self._appender.begin(first_position(segment))
+        # Only a reused spare file begins with this much space.
+        if self._appender.room.end >= spares.LEAST_BYTES:
+            self._watch_spare()
+
+    def _watch_spare(self) -> None:
+        self._spare_timer = self._loop.call_later(
+            spares.KEEP_MS / 1000, self._check_spare, self._submitted_bytes
+        )
+
+    def _check_spare(self, earlier_bytes: int) -> None:
+        """Give back the rest of a spare file once the log is nearly idle."""
+        if spares.is_wasted(self._submitted_bytes - earlier_bytes):
+            self._lane.put(self._appender.shrink)
+        elif self._submitted_bytes < self._appender.room.end:
+            self._watch_spare()
 
     # --- parking, so that ten thousand idle logs do not need thirty thousand descriptors ---
 
@@ -333,6 +350,8 @@ class FileWriter:
 
     def _fail(self, why: Callable[[], WoodpeckerError]) -> None:
         self._failure = why
+        if self._spare_timer is not None:
+            self._spare_timer.cancel()
         self._appender.is_stopped = True
         self._held.clear()
         while self._jobs:

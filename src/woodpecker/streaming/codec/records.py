@@ -30,6 +30,7 @@ from woodpecker.streaming.core.records import (
 )
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
+ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
 
@@ -113,12 +114,16 @@ def encode(record: object, *, nonce: str) -> bytes:
     Raises: InvalidRequest above 1 MiB.
     """
     body = _Body(nonce=nonce, record=record)
-    return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES)
+    number = ARCHIVE_FORMAT if isinstance(record, CheckpointsRecord) and record.has_archive else 1
+    return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
 
 
 def decode(data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    body: _Body[R] = envelope.decode(_KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where)
+    newest = ARCHIVE_FORMAT if type_ is CheckpointsRecord else 1
+    body: _Body[R] = envelope.decode(
+        _KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where, newest=newest
+    )
     return body.record
 
 

@@ -179,13 +179,28 @@ class CheckpointRef:
     digest: str
     size: int
     term: int
+    copied: int = 0  # in this fold, the archive needs nothing from the log below this seq
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckpointsRecord:
-    """The two newest checkpoints, newest first; seq grows only."""
+    """The checkpoints of a log.
+
+    Attributes:
+        checkpoints: the two newest, newest first. Their seq only grows, unless a loss is accepted.
+        reserve: older ones that are kept in case a buffer disk is lost [C60].
+        has_archive: the log's fold may list slices. Such a record is stored in format 2, so that
+            backup programs that know nothing of slices refuse it [C62].
+    """
 
     checkpoints: tuple[CheckpointRef, ...] = ()
+    reserve: tuple[CheckpointRef, ...] = ()
+    has_archive: bool = False
+
+    @property
+    def refs(self) -> tuple[CheckpointRef, ...]:
+        """All checkpoints, newest first."""
+        return (*self.checkpoints, *self.reserve)
 
 
 class BroadcastState(StrEnum):

@@ -1,0 +1,66 @@
+"""Lets the service that writes a log see what is safe, and free the space behind it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from woodpecker.client import retention
+from woodpecker.client.writer import LogWriter
+from woodpecker.core.commands import AlterLog, Command
+from woodpecker.core.manifest import Manifest
+from woodpecker.core.space import SHORT_LIVED, Layout, layout_of
+from woodpecker.errors import Fenced, NotFound
+
+
+class LogSpace:
+    """The storage of a log, as its writer sees it. ``core/space.py`` has the rules."""
+
+    def __init__(self, writer: LogWriter) -> None:
+        self._committer = writer._committer  # noqa: SLF001  this class is a part of the writer
+        self._env = self._committer.env
+        self._owner = self._committer.chain.owner
+        self._name = writer.name
+
+    async def layout(self) -> Layout:
+        """Read how the log is stored. This also proves that the writer still owns it [L34].
+
+        Raises: Fenced: another writer owns the log. NotFound, Unavailable.
+        """
+        manifest, owner = await self._read(), self._owner
+        if not manifest.owned_by(owner.log_id, owner.epoch, owner.token):
+            raise Fenced(
+                f"log {self._name!r}: epoch {manifest.epoch} owns it now", outcome="not_written"
+            )
+        committer = self._committer
+        return layout_of(manifest, visible=committer.visible, open_bytes=committer.chain.open_bytes)
+
+    async def trim(self, before: int, *, ignoring: Callable[[str], bool]) -> int:
+        """Trim up to ``before`` or the lowest cursor, and return the trim point.
+
+        Args:
+            ignoring: says by its name whether a cursor may be passed.
+
+        Raises: as ``Log.trim``.
+        """
+        report = await retention.trim(
+            self._env, self._name, self._owner.log_id, before=before, hold=True, ignoring=ignoring
+        )
+        return report.trim_point
+
+    async def mark_short_lived(self) -> None:
+        """Record that the log's segments are usually trimmed within minutes of being closed.
+
+        Raises: NotFound, Unavailable, OutcomeUnknown.
+        """
+
+        def command(found: Manifest | None) -> Command:
+            if found is None:
+                raise NotFound(f"log {self._name!r} was deleted")
+            attributes = {**found.attributes, SHORT_LIVED: "yes"}
+            return AlterLog(log_id=self._owner.log_id, options=found.options, attributes=attributes)
+
+        if SHORT_LIVED not in (await self._read()).attributes:
+            await self._env.catalog.change(self._name, command)
+
+    async def _read(self) -> Manifest:
+        return await self._env.catalog.read(self._name, log_id=self._owner.log_id)
