@@ -130,6 +130,7 @@ def test_only_the_simulators_command_imports_the_test_kit() -> None:
         "woodpecker.cli.dev.sim",
         "woodpecker.bench.servers",
         "woodpecker.bench.distant.model",
+        "woodpecker.bench.freeing",
     )
     assert not [
         module.name

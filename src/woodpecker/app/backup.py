@@ -8,7 +8,7 @@ it. The set of channels and broadcasts is read before the logs. Counters whose v
 used twice are read after them. Anything created in between is not part of the backup.
 
 The log of a pchannel is held while it is copied [L33], and the file is then checked for a
-checkpoint [C45].
+checkpoint [C45] and for the objects of the archive [C62].
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import base64
 import json
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -33,14 +33,16 @@ from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.election import NOBODY
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import (
     Assignment,
     CheckpointRef,
     CheckpointsRecord,
     Life,
 )
-from woodpecker.streaming.core.restoring import can_open
+from woodpecker.streaming.core.restoring import can_open, missing_objects
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
 from woodpecker.streaming.node.upkeep.restore import Restoring
 
 FORMAT = 1
@@ -110,24 +112,49 @@ async def _copy_pchannel(
     """Export a pchannel's log. Also returns the checkpoints that are in the file, newest first."""
     env = client.environment
     records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
+    fault = "contains no usable checkpoint"
     for _ in range(COPY_TRIES):
         async with holding(env, log.name, log.log_id):
             first = (await records.load(key)).record or CheckpointsRecord()
             report = await log.export(str(path))
-        last = (await records.load(key)).record or CheckpointsRecord()
-        named = {ref.object: ref for ref in (*first.checkpoints, *last.checkpoints)}
-        try:
-            earliest, digests = await asyncio.to_thread(exported_objects, path, named)
-        except OSError as error:
-            raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
-        copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
-        if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
-            return report, tuple(sorted(copied, key=lambda ref: ref.seq, reverse=True))
+            last = (await records.load(key)).record or CheckpointsRecord()
+            named = {ref.object: ref for ref in (*first.checkpoints, *last.checkpoints)}
+            try:
+                earliest, digests = await asyncio.to_thread(exported_objects, path, named)
+            except OSError as error:
+                raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
+            copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
+            copied.sort(key=lambda ref: ref.seq, reverse=True)
+            if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
+                if not last.has_archive or await _has_archive(client, log, report, copied, digests):
+                    return report, tuple(copied)
+                fault = "may lack objects of its archive"
     raise Unavailable(
-        f"the copy of log {log.name!r} contains no usable checkpoint, so this backup could not be restored. "
-        "Checkpoints are kept during a backup only if it may write to the store and every member is "
+        f"the copy of log {log.name!r} {fault}, so this backup could not be restored. "
+        "What a backup needs is kept only if it may write to the store and every member is "
         "upgraded: see to both and back up again, or do it when less is written"
     )
+
+
+async def _has_archive(
+    client: Client,
+    log: Log,
+    report: ExportReport,
+    copied: Sequence[CheckpointRef],
+    names: Container[str],
+) -> bool:
+    """Return whether a copy has every object that the log names at the copy's end [C62]."""
+    within = [ref for ref in copied if ref.seq <= report.next_seq]
+    try:
+        fold = Fold()
+        if within:
+            fold = await read_checkpoint(log, within[0], client.environment.runtime)
+        await fold_rest(log, fold, report.next_seq, Progress())
+    except (Corrupt, NotFound) as error:
+        # Without a hold, the log or the checkpoint may be gone by now.
+        _log.warning("the copy of log %s cannot be checked: %s", log.name, error)
+        return False
+    return not missing_objects(fold, names)
 
 
 async def restore(client: Client, directory: Path, told: Told) -> None:

@@ -32,6 +32,7 @@ from woodpecker.storage.base import ObjectStore
 
 WRITE_BYTES = 4 << 20
 MOVED_TRIES = 8
+NAMED_BYTES = 2 + (1 << 16)  # the name of an object lies within this much of its frame
 OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
 T = TypeVar("T")
@@ -97,9 +98,9 @@ def exported_log(path: Path) -> str | None:
 
 
 def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str, str]]:
-    """The first readable seq of an export, and the digest of each ``wanted`` object that it contains.
+    """The first readable seq of an export, and by name the digests of the objects that it contains.
 
-    Blocks are skipped without being read. Raises: OSError, Corrupt.
+    Only the ``wanted`` objects are read. The digest of any other is empty. Raises: OSError, Corrupt.
     """
     earliest, where = 0, str(path)
     digests: dict[str, str] = {}
@@ -113,9 +114,12 @@ def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str,
                 head = records.decode_manifest(file.read(size), where=where)
                 earliest = max(head.trim_point, head.anchor.seq)
             elif kind == form.OBJECT:
-                name, data = form.unpack_named(file.read(size), where=where)
+                end = file.tell() + size
+                name, data = form.unpack_named(file.read(min(size, NAMED_BYTES)), where=where)
+                digests[name] = ""
                 if name in wanted:
-                    digests[name] = records.digest_of(data)
+                    digests[name] = records.digest_of(bytes(data) + file.read(end - file.tell()))
+                file.seek(end)
             else:
                 file.seek(size, os.SEEK_CUR)
 
@@ -213,7 +217,7 @@ class _Export:
         self._until = await tail(self._env, self._name, self._log_id)
         manifest, anchor = await self._write_head(output, manifest)
         await self._write_segments(output, manifest)
-        objects = await self._write_objects(output, manifest)
+        objects = await self._write_objects(output)
         cursors = await self._write_cursors(output, stored)
         return await self._write_tail(output, manifest, anchor, objects, cursors)
 
@@ -311,10 +315,17 @@ class _Export:
             done = self._next_seq - self._first_seq
             self._progress(done, max(done, self._until - self._first_seq))
 
-    async def _write_objects(self, output: _Output, manifest: Manifest) -> int:
-        """Objects of layers above; they lie in the log's first storage."""
-        objects = self._env.places.objects(manifest.storages[0])
-        prefix = keys.objects_prefix(manifest.log_id)
+    async def _write_objects(self, output: _Output) -> int:
+        """Write the objects of layers above, from all storages, and return their number."""
+        # Read the manifest again, because a storage may have been added since the export began.
+        manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
+        count = 0
+        for storage in manifest.storages:
+            count += await self._write_objects_of(output, self._env.places.objects(storage))
+        return count
+
+    async def _write_objects_of(self, output: _Output, objects: ObjectStore) -> int:
+        prefix = keys.objects_prefix(self._log_id)
         count = 0
         async for page in objects.list(prefix):
             loads = (

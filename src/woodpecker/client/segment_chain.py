@@ -98,6 +98,11 @@ class SegmentChain:
         return self._manifest.next_seq
 
     @property
+    def ends_at_loss(self) -> bool:
+        """Whether the closed segments end where a person has accepted the loss of entries."""
+        return any(loss.from_seq == self.next_seq for loss in self._manifest.losses)
+
+    @property
     def cut_bytes(self) -> int:
         """The current target size of a block."""
         return DEFAULT_CUT_BYTES if self._open is None else self._open.writer.cut_bytes

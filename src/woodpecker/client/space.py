@@ -21,6 +21,11 @@ class LogSpace:
         self._owner = self._committer.chain.owner
         self._name = writer.name
 
+    @property
+    def ends_at_loss(self) -> bool:
+        """For a writer that has written nothing yet, whether its first seqs were used and lost."""
+        return self._committer.chain.ends_at_loss
+
     async def layout(self) -> Layout:
         """Read how the log is stored. This also proves that the writer still owns it [L34].
 

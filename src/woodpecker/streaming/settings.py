@@ -73,6 +73,11 @@ class StreamSettings:
     # Channels with the same retention get an object of their own if they have this much.
     archive_apart_bytes: int = 4 * MIB
     archive_dead_age_ms: int = 86_400_000  # an object with older dead bytes is rewritten
+    free_interval_ms: int = 30_000  # between the steps that free space
+    # The open segment is closed if this much waits to be freed, or if anything has waited so long.
+    free_roll_bytes: int = 16 * MIB
+    free_patience_ms: int = 180_000
+    sweep_interval_ms: int = 3_600_000  # between searches for objects that no record names
 
     @property
     def new_pchannels(self) -> int:

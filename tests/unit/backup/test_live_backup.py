@@ -38,8 +38,11 @@ def no_threads(monkeypatch):
 
 @asynccontextmanager
 async def busy_service():
-    """One node whose log is trimmed and whose checkpoints turn over while ``write_for`` runs."""
-    async with one_node(checkpoint_age_ms=4_000) as (cluster, member):
+    """One node whose log is trimmed and whose checkpoints turn over while ``write_for`` runs.
+
+    It has no archive. ``test_archive_backup.py`` has the tests with one.
+    """
+    async with one_node(level=2, checkpoint_age_ms=4_000) as (cluster, member):
         producer = await produce(cluster, member)
 
         async def write_for(seconds):

@@ -4,13 +4,16 @@
 - [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. Logs are
   copied one after another, so a copy may hold a commit of messages that it does not hold. New messages would
   take their offsets, and the consumer would skip them.
+- [C62] A backup succeeds only if it contains every object of the archive that the restored fold names.
+  Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 
+from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed, Group
@@ -25,6 +28,11 @@ def is_within(seq: int, *, earliest: int, tail: int) -> bool:
 def can_open(checkpoints: Iterable[int], *, earliest: int, tail: int) -> bool:
     """Whether an owner can open such a log, given the seqs of its checkpoints [C45]."""
     return earliest == 0 or any(is_within(seq, earliest=earliest, tail=tail) for seq in checkpoints)
+
+
+def missing_objects(fold: Fold, copied: Container[str]) -> list[str]:
+    """The names of the archive's objects that the fold lists and a copy lacks [C62]."""
+    return [name for name in map(name_of, fold.archive_objects.values()) if name not in copied]
 
 
 def group_within(group: Group, ends: Mapping[int, int]) -> Group:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from woodpecker import Client, Log, LogWriter
+from woodpecker.client.space import LogSpace
 from woodpecker.errors import (
     Conflict,
     LogEnded,
@@ -34,6 +35,7 @@ from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
+from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 
 RETRY_MS = 500.0
@@ -287,9 +289,13 @@ class PchannelOwner:
         self._progress = Progress()
         try:
             earliest = await self._log.earliest()
-            if fold.next_seq < earliest:
-                # The previous leader kept running until it was fenced, and it trimmed the log past
-                # the checkpoint that was loaded.
+            has_loss = LogSpace(self._writer).ends_at_loss
+            if has_loss:
+                restoring = Restoring(self._context.records, self._context.runtime)
+                await restoring.rewind_after_loss(self._log)
+            # The previous leader kept running until it was fenced, and it may have trimmed the log
+            # past the checkpoint that was loaded.
+            if has_loss or fold.next_seq < earliest:
                 fold = await load_checkpoint(
                     self._context.records, self._log, self._context.runtime
                 )

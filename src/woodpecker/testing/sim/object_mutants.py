@@ -316,8 +316,10 @@ def control_blocks_dropped() -> Patches:
 
 @mutant("retention publishes what it means to trim before it reads the cursors", "object")
 def trim_without_intention() -> Patches:
-    async def trim(env: Any, manifest: Manifest, before: int, visible: int) -> Manifest:
-        target, _ = await retention._held(env, manifest, before)
+    async def trim(
+        env: Any, manifest: Manifest, before: int, visible: int, ignoring: Any = None
+    ) -> Manifest:
+        target, _ = await retention._held(env, manifest, before, ignoring)
         return await retention._change(env, manifest, target, visible)
 
     return [(retention, "_trim_held", trim)]
@@ -325,7 +327,7 @@ def trim_without_intention() -> Patches:
 
 @mutant("a trim with hold goes no further than the lowest cursor", "object")
 def trim_passes_cursors() -> Patches:
-    async def held(env: Any, manifest: Manifest, before: int) -> tuple[int, None]:
+    async def held(env: Any, manifest: Manifest, before: int, ignoring: Any) -> tuple[int, None]:
         return before, None
 
     return [(retention, "_held", held)]

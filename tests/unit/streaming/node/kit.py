@@ -17,8 +17,8 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.codec.records import PCHANNELS
-from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
+from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
+from woodpecker.streaming.core.records import Assignment, Features, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import (
     ANYTHING,
@@ -238,10 +238,14 @@ class Cluster:
 
 
 @asynccontextmanager
-async def a_cluster(seed: int = 0, **settings: Any) -> AsyncIterator[Cluster]:
-    """At the end nothing may be left that runs."""
+async def a_cluster(
+    seed: int = 0, *, level: int | None = None, **settings: Any
+) -> AsyncIterator[Cluster]:
+    """At the end nothing may be left that runs. ``level`` is the feature level, if not the newest."""
     cluster = Cluster(seed, **settings)
     await cluster.start()
+    if level is not None:
+        await cluster.admin.change(FEATURES, lambda _: Features(level=level))
     try:
         yield cluster
     finally:

@@ -292,7 +292,9 @@ async def aged(cluster: Cluster, member: Member, count: int = 8) -> list[int]:
 
 @on_virtual_time
 async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
-    async with one_node(checkpoint_age_ms=5000) as (cluster, member):
+    async with one_node(
+        level=2, checkpoint_age_ms=5000, free_patience_ms=0, free_interval_ms=5000
+    ) as (cluster, member):
         await cluster.create(member, 8, retention_age_s=30)
         await aged(cluster, member)
         await asyncio.sleep(200)
@@ -307,9 +309,8 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
         before = len(member.site.on_objects.requests)
         await asyncio.sleep(600)
         assert len(member.site.on_objects.requests) == before, "old and gone: nobody looks any more"
-        start = member.leader.sequencer.fold.vchannels[8].trim_before
         refused = await (await Consuming(cluster, member).open()).subscribe(
-            1, vcid=8, start=Start(form=StartForm.SEQ, value=start - 1)
+            1, vcid=8, start=Start(form=StartForm.SEQ, value=earliest - 1)
         )
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         new = await cluster.node("n2")
@@ -320,7 +321,7 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
 
 @on_virtual_time
 async def test_what_all_channels_have_trimmed_leaves_the_log() -> None:
-    async with one_node(checkpoint_age_ms=5000) as (cluster, member):
+    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
         await cluster.create(member, 8)
         producing = await produce(cluster, member)
         seqs = await aged(cluster, member)
@@ -374,7 +375,7 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
         return await open_writer(self, term)
 
     monkeypatch.setattr(PchannelOwner, "_open_writer", sleepy)
-    async with one_node(checkpoint_age_ms=5000) as (cluster, old):
+    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, old):
         await cluster.create(old, 8, retention_age_s=20)
         await old.endpoint.call(
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
@@ -398,7 +399,7 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
 
 @on_virtual_time
 async def test_a_cursor_holds_the_log_for_as_long_as_it_may() -> None:
-    async with one_node(checkpoint_age_ms=5000, cursor_hold_s=1000) as (cluster, member):
+    async with one_node(level=2, checkpoint_age_ms=5000, cursor_hold_s=1000) as (cluster, member):
         await cluster.create(member, 9, retention_age_s=20)
         await member.endpoint.call(
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
@@ -563,7 +564,7 @@ async def test_a_channel_that_began_above_the_trim_lost_nothing_to_it() -> None:
 
 @on_virtual_time
 async def test_retention_cuts_no_transaction_that_is_kept() -> None:
-    async with one_node(checkpoint_age_ms=5000) as (cluster, member):
+    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
         await cluster.create(member, 8, retention_age_s=100)
         await member.endpoint.call(
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)

@@ -218,4 +218,5 @@ async def _trims(seed: int) -> None:
         await asyncio.gather(*tasks)
         for found in founds:
             assert len(found) == 200
+        await asyncio.sleep(3)  # faults may have prevented every trim so far
         assert await cluster.log.earliest() > 0, "trims did take place"

@@ -9,7 +9,7 @@ from msgspec import structs
 from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.expiry import NOT_HELD, Expiry, cut_of, expiry_of, limits_of
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.cursors import vcid_of
+from woodpecker.streaming.node.read.cursors import done_seq_of, vcid_of
 from woodpecker.streaming.node.upkeep.ages import AgeCheck
 
 CHANNELS_A_TURN = 500
@@ -43,11 +43,11 @@ class Starts:
         return structs.replace(expiry, held_seq=self._held.get(vcid, NOT_HELD), held_tick=held_tick)
 
     async def _held_seqs(self) -> Mapping[int, int]:
-        """Return by vcid the lowest seq that a subscription still needs."""
+        """Return by vcid the lowest seq that a subscription still needs [C22]."""
         held: dict[int, int] = {}
         for cursor in await self._leader.log.cursors():
-            if (vcid := vcid_of(cursor)) is not None:
-                held[vcid] = min(held.get(vcid, NOT_HELD), cursor.position)
+            if (vcid := vcid_of(cursor.name)) is not None:
+                held[vcid] = min(held.get(vcid, NOT_HELD), done_seq_of(cursor))
         return held
 
     async def drop_expired_slices(self) -> None:

@@ -3,6 +3,9 @@
 ``core/cursors.py`` has the rules. A subscription is a cursor of the log named ``<vcid>.<name>``.
 Its position is the ``low`` of the subscription's ``done``, which holds back retention. All other
 state is in the cursor's data and is changed by compare-and-swap on that data.
+
+A log with an archive is trimmed without regard to subscriptions. Only the data says where such a
+subscription stands, and the cursor's position never moves back, since that place may be trimmed.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from woodpecker import Cursor, Log
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
+from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
@@ -35,7 +39,8 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
             cursor = await serving.log.cursor(name, create=False)
         except NotFound:
             start = start or await _start_of(serving, request)
-            cursor = await serving.log.cursor(name, start=start.low)
+            place = "earliest" if is_archived(serving.sequencer.fold) else start.low
+            cursor = await serving.log.cursor(name, start=place)
         found = _record_of(cursor) if cursor.data else None
         # A cursor without data was created by a request that failed before it wrote the record.
         if found is None and start is None:
@@ -49,7 +54,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
         )
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
-        if wanted == found or await _write(cursor, wanted):
+        if wanted == found or await _write(serving, cursor, wanted):
             return _state(request, wanted)
     raise _contended(name)
 
@@ -78,7 +83,7 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
         )
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
-        if wanted == found or await _write(cursor, wanted):
+        if wanted == found or await _write(serving, cursor, wanted):
             return _state(request, wanted)
     raise _contended(request.cursor)
 
@@ -87,7 +92,7 @@ async def list_cursors(serving: Serving, request: requests.ListCursors) -> reque
     """List the subscriptions of one channel, or of all if vcid is 0. Raises: WoodpeckerError."""
     found = []
     for cursor in await serving.log.cursors():
-        vcid = vcid_of(cursor)
+        vcid = vcid_of(cursor.name)
         if vcid is not None and request.vcid in (0, vcid):
             name = cursor.name.partition(".")[2]
             found.append(_state_of(vcid, name, _record_of(cursor)))
@@ -119,11 +124,13 @@ async def _find(log: Log, request: _Named) -> Cursor:
         raise Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text)) from error
 
 
-async def _write(cursor: Cursor, wanted: CursorRecord) -> bool:
+async def _write(serving: Serving, cursor: Cursor, wanted: CursorRecord) -> bool:
     """Write the record, or return False if somebody else changed the cursor first."""
-    data = encode_cursor(wanted)
+    data, position = encode_cursor(wanted), wanted.low
+    if is_archived(serving.sequencer.fold):
+        position = max(position, cursor.position)
     try:
-        await cursor.commit(wanted.low, data=data, expect=cursor.data)
+        await cursor.commit(position, data=data, expect=cursor.data)
     except Conflict:
         return False
     return True
@@ -139,10 +146,15 @@ def _name(vcid: int, name: str) -> str:
     return f"{vcid}.{name}"
 
 
-def vcid_of(cursor: Cursor) -> int | None:
+def vcid_of(cursor_name: str) -> int | None:
     """Return the channel of a subscription, or None if the cursor is not a subscription."""
-    vcid, _, name = cursor.name.partition(".")
+    vcid, _, name = cursor_name.partition(".")
     return int(vcid) if name and vcid.isdecimal() else None
+
+
+def done_seq_of(cursor: Cursor) -> int:
+    """Return the seq below which a cursor's reader needs no message. Raises: Corrupt."""
+    return cursor.position if vcid_of(cursor.name) is None else _record_of(cursor).done.seq
 
 
 def _contended(name: str) -> Refused:

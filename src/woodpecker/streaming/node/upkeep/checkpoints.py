@@ -5,6 +5,7 @@
   correct but older, changes nothing.
 - [C28] If no checkpoint is readable and the log does not begin at 0, the pchannel is corrupt. It is
   never opened with empty tables.
+- [C60] From feature level 3 on, the record also keeps a checkpoint that survives a lost buffer.
 - [L33] No checkpoint is deleted while a backup holds the log.
 """
 
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from woodpecker import Log
@@ -20,7 +21,9 @@ from woodpecker.errors import Corrupt, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core.archive import is_archived, needed_from
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.freeing import reserve_checkpoints
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of
@@ -67,11 +70,15 @@ async def load_checkpoint(records: StreamRecords, log: Log, runtime: Runtime) ->
             return Fold()
         for ref in record.checkpoints:
             try:
-                data = await _read(log, ref)
-                return await in_steps(runtime, _decoding(data, log, ref))
+                return await read_checkpoint(log, ref, runtime)
             except (Corrupt, NotFound) as error:
                 _log.error("log %s: a checkpoint cannot be used: %s", log.name, error)
     raise Corrupt(f"log {log.name!r}: none of its checkpoints can be read", where=log.name)
+
+
+async def read_checkpoint(log: Log, ref: CheckpointRef, runtime: Runtime) -> Fold:
+    """Load one checkpoint. Raises: Corrupt, NotFound, InvalidRequest, Unavailable."""
+    return await in_steps(runtime, _decoding(await _read(log, ref), log, ref))
 
 
 async def _read(log: Log, ref: CheckpointRef) -> memoryview:
@@ -143,9 +150,9 @@ async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
     Returns: False if a hold still keeps them, so that this must be called again.
     Raises: Unavailable and other errors of the store.
     """
-    named = {ref.object for ref in record.checkpoints}
-    if len(named) < KEPT:
+    if len(record.checkpoints) < KEPT:
         return True
+    named = {ref.object for ref in record.refs}
     bound = name_of(record.checkpoints[-1].seq, "")
     found = [one.name for one in await log.objects.list(PREFIX)]
     return await delete_unless_held(log, [n for n in found if n < bound and n not in named])
@@ -175,6 +182,7 @@ def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
         digest=digest_of(data),
         size=len(data),
         term=fold.term,
+        copied=needed_from(fold) if is_archived(fold) else 0,
     )
 
 
@@ -195,6 +203,7 @@ async def write_checkpoint(
     name: str,
     *,
     is_first: bool,
+    safe: int | None,
     on_leftovers: Callable[[], None],
 ) -> CheckpointsRecord:
     """Make ``fold`` the newest checkpoint. The fold must not change during the call.
@@ -203,6 +212,7 @@ async def write_checkpoint(
         name: an object name that has never been used.
         is_first: this is the leader's first checkpoint, so the newest checkpoint of its predecessor
             is verified again.
+        safe: the end of the safe part of the log, or None to keep only the two newest checkpoints.
         on_leftovers: called if old checkpoints remain for ``sweep_checkpoints`` to delete.
 
     Raises:
@@ -215,19 +225,21 @@ async def write_checkpoint(
 
     def decide(found: CheckpointsRecord | None) -> CheckpointsRecord:
         nonlocal dropped
-        kept = () if found is None else found.checkpoints
+        found = found or CheckpointsRecord()
+        kept = found.refs
         if any(other.object == name for other in kept):
-            assert found is not None
             return found
         if kept and kept[0].seq >= ref.seq:
             # A newer leader has already recorded a checkpoint.
             dropped = (ref,)
-            assert found is not None
             return found
         # Sort an unreadable checkpoint last, so that it is the first to be dropped.
         kept = tuple(sorted(kept, key=lambda other: other.object == bad))
-        dropped = kept[KEPT - 1 :]
-        return CheckpointsRecord(checkpoints=(ref, *kept[: KEPT - 1]))
+        newest, others = (ref, *kept[: KEPT - 1]), kept[KEPT - 1 :]
+        readable = [other for other in others if other.object != bad]
+        reserve = () if safe is None else reserve_checkpoints(newest, readable, safe)
+        dropped = tuple(other for other in others if other not in reserve)
+        return replace(found, checkpoints=newest, reserve=reserve)
 
     written = await records.change(CHECKPOINTS.key(log.log_id), decide)
     try:

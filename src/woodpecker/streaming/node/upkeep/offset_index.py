@@ -198,11 +198,18 @@ class OffsetIndex:
     async def _replace(self, new: _Ref, earliest: int) -> None:
         """Add ``new``, and drop the part with the same beginning and parts that were trimmed."""
         refs = await self._found()
-        old = [ref for ref in refs if ref.begin == new.begin or ref.end <= earliest]
+        old = [ref for ref in refs if ref.begin == new.begin]
         kept = [ref for ref in refs if ref not in old] + [new]
         self._refs = sorted(kept, key=lambda ref: ref.begin)
         self._replaced.update(ref.name for ref in old)
         self._replaced.discard(new.name)
+        await self.drop_trimmed(earliest)
+
+    async def drop_trimmed(self, earliest: int) -> None:
+        """Delete the parts that end at or before ``earliest``. Raises: Unavailable."""
+        refs = await self._found()
+        self._refs = [ref for ref in refs if ref.end > earliest]
+        self._replaced.update(ref.name for ref in refs if ref.end <= earliest)
         doomed = sorted(self._replaced)
         if await delete_unless_held(self._log, doomed):
             self._replaced.difference_update(doomed)

@@ -1,4 +1,4 @@
-"""Prepares the logs imported from a backup for their first leaders.
+"""Prepares logs that were imported from a backup, or have lost their end, for their next leaders.
 
 ``core/restoring.py`` has the rules. Each log is folded here exactly as a leader will fold it, so a
 restore that succeeds can be served.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from woodpecker import Log
 from woodpecker.errors import Corrupt
@@ -15,9 +16,16 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core import archive
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
-from woodpecker.streaming.core.restoring import group_within, is_within, subscription_within
+from woodpecker.streaming.core.restoring import (
+    can_open,
+    group_within,
+    is_within,
+    missing_objects,
+    subscription_within,
+)
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.upkeep import checkpoints
@@ -56,6 +64,7 @@ class Restoring:
             await drop_parts_beyond(log, await log.tail())
             try:
                 fold, _ = await self._fold(log)
+                await _check_archive(log, fold)
             except Corrupt as error:
                 broken.append(error)
                 continue
@@ -68,6 +77,25 @@ class Restoring:
         for log in with_groups:
             await self._rewind_groups(log, ends)
         return broken
+
+    async def rewind_after_loss(self, log: Log) -> None:
+        """Drop what refers to the lost end of a log, before those seqs are used again [C60].
+
+        Raises: Corrupt: no checkpoint lies within what is left. Unavailable, OutcomeUnknown.
+        """
+        earliest, tail = await log.earliest(), await log.tail()
+        record = (await self._records.load(CHECKPOINTS.key(log.log_id))).record
+        refs = () if record is None else record.refs
+        if not can_open((ref.seq for ref in refs), earliest=earliest, tail=tail):
+            raise Corrupt(
+                f"log {log.name!r} has lost its entries from seq {tail} on, and has no earlier "
+                "checkpoint: restore a backup",
+                where=log.name,
+            )
+        await self._choose_checkpoints(log, refs)
+        await drop_parts_beyond(log, tail)
+        fold, _ = await self._fold(log)
+        await _rewind_subscriptions(log, fold)
 
     async def _choose_checkpoints(self, log: Log, named: Sequence[CheckpointRef]) -> None:
         """Keep the newest checkpoints that lie within the restored log.
@@ -93,8 +121,10 @@ class Restoring:
         return checkpoints.ref_of(fold, name, data)
 
     async def _keep_only(self, log: Log, refs: Sequence[CheckpointRef]) -> None:
-        record = CheckpointsRecord(checkpoints=tuple(refs))
-        await self._records.change(CHECKPOINTS.key(log.log_id), lambda _: record)
+        def decide(found: CheckpointsRecord | None) -> CheckpointsRecord:
+            return replace(found or CheckpointsRecord(), checkpoints=tuple(refs), reserve=())
+
+        await self._records.change(CHECKPOINTS.key(log.log_id), decide)
         there = {one.name for one in await log.objects.list(checkpoints.PREFIX)}
         await log.objects.delete(*sorted(there - {ref.object for ref in refs}))
 
@@ -131,9 +161,21 @@ class Restoring:
             )
 
 
+async def _check_archive(log: Log, fold: Fold) -> None:
+    """Raise Corrupt unless the log has every object that its fold names [C62]."""
+    if not fold.archive_objects:
+        return
+    missing = missing_objects(fold, {one.name for one in await log.objects.list(archive.PREFIX)})
+    if missing:
+        raise Corrupt(
+            f"log {log.name!r} lacks {len(missing)} objects of its archive, such as {missing[0]}",
+            where=log.name,
+        )
+
+
 async def _rewind_subscriptions(log: Log, fold: Fold) -> None:
     for cursor in await log.cursors():
-        if vcid_of(cursor) is None:
+        if vcid_of(cursor.name) is None:
             continue
         found = decode_cursor(
             cursor.data, position=cursor.position, where=f"cursor {cursor.name!r}"

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from woodpecker import Cursor
+from woodpecker.client.space import LogSpace
 from woodpecker.errors import Conflict
 from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, trim_point
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -22,11 +25,17 @@ _log = logging.getLogger("woodpecker.streaming")
 class Retention:
     """Trims one leader's log as far as checkpoints, cursors and retention settings allow [C23].
 
+    Once the log has an archive, ``Freeing`` decides how far, and only calls ``trim``.
+
     It never trims through a transaction. The log's own trim publishes its intention before it reads
     the cursors, so a cursor that is created meanwhile is either seen or notified [L30].
+
+    Attributes:
+        unneeded: neither retention nor a cursor keeps anything below this seq, as last computed.
     """
 
     def __init__(self, leader: PchannelLeader) -> None:
+        self.unneeded = 0
         self._leader = leader
         self._next_ms = leader.runtime.monotonic_ms() + EVERY_MS
         self._done_at = -1  # the end of the log when nothing was left to expire
@@ -56,13 +65,16 @@ class Retention:
             found or CheckpointsRecord(), cursor_lows=(), retention_low=retention_low
         )
         if point > leader.earliest:
-            await self._trim(point)
+            await self.trim(point)
+        self.unneeded = retention_low if leader.earliest >= point else leader.earliest
         if kept == most and leader.earliest >= point:
             # Nothing more can expire until something is written.
             self._done_at = acked
 
     def _kept_from(self, aged: int) -> int:
         fold = self._leader.sequencer.fold
+        if is_archived(fold):
+            return 0
         channels = fold.vchannels.values()
         if not fold.deleted and all(
             one.retention_age_s is None and not one.trim_before for one in channels
@@ -89,16 +101,26 @@ class Retention:
                 return False
         return True
 
-    async def _trim(self, point: int) -> None:
-        leader = self._leader
+    async def trim(self, point: int, *, passes_subscriptions: bool = False) -> None:
+        """Trim up to ``point`` or the lowest cursor that holds the log. Raises: as ``apply``.
+
+        Args:
+            passes_subscriptions: they do not hold the log, as they can read the archive [C22].
+        """
+        leader, space = self._leader, LogSpace(self._leader.writer)
+
+        def is_ignored(cursor_name: str) -> bool:
+            return passes_subscriptions and vcid_of(cursor_name) is not None
+
         # A replaced leader must not trim.
         await leader.prove()
-        report = await leader.log.trim(point, hold=True)
-        if report.trim_point < point and await self._advance_expired_cursors(point):
-            report = await leader.log.trim(point, hold=True)
-        leader.earliest = max(leader.earliest, report.trim_point)
+        reached = await space.trim(point, ignoring=is_ignored)
+        if reached < point and await self._advance_expired_cursors(point, is_ignored):
+            reached = await space.trim(point, ignoring=is_ignored)
+        leader.earliest = max(leader.earliest, reached)
+        await leader.index.drop_trimmed(leader.earliest)
 
-    async def _advance_expired_cursors(self, point: int) -> bool:
+    async def _advance_expired_cursors(self, point: int, is_ignored: Callable[[str], bool]) -> bool:
         """Advance cursors that held the log beyond ``cursor_hold_s``; return whether any changed.
 
         Cursors of deleted channels are deleted at once. One can exist if it was created while its
@@ -112,10 +134,10 @@ class Retention:
         )
         moved = False
         for cursor in await leader.log.cursors():
-            if vcid_of(cursor) in leader.sequencer.fold.deleted:
+            if vcid_of(cursor.name) in leader.sequencer.fold.deleted:
                 await cursor.delete()
                 moved = True
-            elif cursor.position < bound:
+            elif cursor.position < bound and not is_ignored(cursor.name):
                 moved = await self._move(cursor, bound) or moved
         return moved
 

@@ -12,15 +12,18 @@ from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core import rates
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.cursors import done_seq_of
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
     sweep_checkpoints,
     write_checkpoint,
 )
+from woodpecker.streaming.node.upkeep.freeing import Freeing, layout_of
 from woodpecker.streaming.node.upkeep.retention import Retention
 from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_of
 
@@ -53,6 +56,7 @@ class Upkeep:
         self._is_swept = False  # True while no obsolete checkpoints are known to remain
         self._changed_ms: float | None = None  # when unsaved changes were first noticed
         self._retention = Retention(leader)
+        self._freeing = Freeing(leader, self._retention, self._save_checkpoint)
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
         self._cursor_lag = 0  # in entries
@@ -89,6 +93,7 @@ class Upkeep:
             return None
         leader.index.cut(fold)
         await leader.settled()
+        safe = (await layout_of(leader)).safe if fold.features >= ARCHIVE else None
         token = leader.runtime.token()
         await leader.index.save(fold, earliest=leader.earliest, token=token)
         name = name_of(fold.next_seq, token)
@@ -99,6 +104,7 @@ class Upkeep:
             fold,
             name,
             is_first=not self._saved_seq,
+            safe=safe,
             on_leftovers=self._sweep_again,
         )
         self._saved_seq, self._saved_bytes = fold.next_seq, written
@@ -135,7 +141,9 @@ class Upkeep:
             await leader.context.quotas.count_stored_bytes(
                 leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
             )
-            if self._saving is None and (self._is_save_due() or self._retention.is_due()):
+            if self._saving is None and (
+                self._is_save_due() or self._retention.is_due() or self._freeing.is_due()
+            ):
                 self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
     async def _measure_cursors(self) -> None:
@@ -144,7 +152,7 @@ class Upkeep:
             try:
                 cursors = await leader.log.cursors()
                 tail = leader.sequencer.acked
-                self._cursor_lag = max((tail - each.position for each in cursors), default=0)
+                self._cursor_lag = max((tail - done_seq_of(each) for each in cursors), default=0)
             except WoodpeckerError as error:
                 _log.warning("%s: how far cursors are behind is not known: %s", leader.name, error)
             await leader.runtime.sleep_ms(LAG_MS)
@@ -180,16 +188,21 @@ class Upkeep:
             or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
         )
 
+    async def _save_checkpoint(self) -> None:
+        record = await self.write_checkpoint()
+        self._changed_ms = None
+        if record is not None and not self._is_swept:
+            self._is_swept = await sweep_checkpoints(self._leader.log, record)
+
     async def _save(self) -> None:
         leader = self._leader
         try:
             await leader.follow_level()
             if self._is_save_due():
-                record = await self.write_checkpoint()
-                self._changed_ms = None
-                if record is not None and not self._is_swept:
-                    self._is_swept = await sweep_checkpoints(leader.log, record)
+                await self._save_checkpoint()
             await self._retention.apply()
+            if self._freeing.is_due():
+                await self._freeing.step()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
             # Compare errors without their numbers, because the sizes in them differ each time.

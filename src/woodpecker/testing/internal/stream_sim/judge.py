@@ -187,7 +187,8 @@ class Judge:
         earliest = await log.earliest()  # before what holds it: that only moves up
         kept = (await records.load(CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
         lows = {}
-        for cursor in await log.cursors():
+        # Subscriptions do not hold a log with an archive [C22].
+        for cursor in () if kept.has_archive else await log.cursors():
             done = decode_cursor(cursor.data, position=cursor.position, where=cursor.name).done
             lows[cursor.name] = done.low if done.low >= 0 else done.seq
         seqs = tuple(ref.seq for ref in kept.checkpoints)

@@ -1,0 +1,56 @@
+"""Finds and deletes the objects of an archive that the fold no longer names [C59] [C61]."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.freeing import may_delete, may_sweep
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.upkeep.offset_index import delete_unless_held
+
+
+class DeadObjects:
+    """Tracks one leader's objects from when they are written or listed until they are deleted."""
+
+    def __init__(self, leader: PchannelLeader) -> None:
+        self._leader = leader
+        self._alive: dict[int, tuple[str, int]] = {}  # the name and size, by token
+        self._dead: dict[str, tuple[int, int]] = {}  # since which seq, and the size, by name
+        self._add_named()
+
+    @property
+    def unnamed_at(self) -> int:
+        """The seq that must be safe before the oldest dead object may go, or 0 if there is none."""
+        return min((seq for seq, _ in self._dead.values()), default=0)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the dead objects."""
+        return sum(size for _, size in self._dead.values())
+
+    async def sweep(self) -> None:
+        """List the archive, to learn of what earlier leaders left behind. Raises: Unavailable."""
+        for found in await self._leader.log.objects.list(archive.PREFIX):
+            parsed = archive.parse_name(found.name)
+            if parsed is not None and may_sweep(parsed[0], self._leader.archive.leader_tick):
+                self._alive[parsed[1]] = (found.name, found.size)
+
+    def notice(self) -> None:
+        """Find the objects that the fold does not name, and that no record can name any more."""
+        store, fold = self._leader.archive, self._leader.sequencer.fold
+        for stored in store.written:
+            self._alive[stored.token] = (archive.name_of(stored), stored.size_bytes)
+        store.written.clear()
+        for token in self._alive.keys() - fold.archive_objects.keys() - store.pending:
+            name, size_bytes = self._alive.pop(token)
+            self._dead.setdefault(name, (fold.next_seq, size_bytes))
+
+    async def delete(self, safe: int) -> None:
+        """Delete what is safely dead, unless a backup holds the log. Raises: Unavailable."""
+        names = sorted(name for name, (seq, _) in self._dead.items() if may_delete(seq, safe))
+        if await delete_unless_held(self._leader.log, names):
+            for name in names:
+                del self._dead[name]
+
+    def _add_named(self) -> None:
+        for token, stored in self._leader.sequencer.fold.archive_objects.items():
+            self._alive[token] = (archive.name_of(stored), stored.size_bytes)

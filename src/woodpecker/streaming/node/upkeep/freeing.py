@@ -1,0 +1,168 @@
+"""Frees the space of what a pchannel no longer needs. ``core/freeing.py`` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+from woodpecker.client.space import LogSpace
+from woodpecker.core.space import Layout
+from woodpecker.errors import Fenced
+from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core.archive import is_archived, needed_from
+from woodpecker.streaming.core.batch_meta import Limit
+from woodpecker.streaming.core.freeing import Plan, Waiting, is_roll_due, plan
+from woodpecker.streaming.core.records import CheckpointsRecord
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.cursors import vcid_of
+from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
+from woodpecker.streaming.node.upkeep.retention import Retention
+
+
+async def layout_of(leader: PchannelLeader) -> Layout:
+    """Read how the leader's log is stored, and end the leader if it has been replaced.
+
+    Raises: Refused (MOVED), WoodpeckerError.
+    """
+    try:
+        return await LogSpace(leader.writer).layout()
+    except Fenced:
+        await leader.prove()
+        raise
+
+
+class Freeing:
+    """Trims one leader's log behind its archive, and deletes the objects that are dead.
+
+    The log frees only whole segments, and only behind two checkpoints. So this also closes segments
+    and writes empty records, in logs without an archive too. It asks nothing of the store while
+    there is nothing to free, apart from the hourly sweep.
+
+    Args:
+        checkpoint: saves a checkpoint. It must never run concurrently with ``step``, or it might
+            drop the checkpoint on which a trim relies [C60].
+    """
+
+    def __init__(
+        self,
+        leader: PchannelLeader,
+        retention: Retention,
+        checkpoint: Callable[[], Awaitable[object]],
+    ) -> None:
+        self._leader = leader
+        self._retention = retention
+        self._checkpoint = checkpoint
+        self._dead = DeadObjects(leader)
+        self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
+        self._next_sweep_ms = 0.0
+        self._is_marked = False
+        self._news_end = 0
+        self._seen_end = 0  # the end of the log, as last seen or written here
+        self._done: Waiting | None = None  # what was waiting when nothing more could be freed
+        self._in_the_way: tuple[int, float] | None = None  # an open segment, and since when
+
+    def is_due(self) -> bool:
+        """Return whether it is time for a step, and whether it could achieve anything."""
+        if not self._is_marked and is_archived(self._leader.sequencer.fold):
+            return True
+        now_ms = self._leader.runtime.monotonic_ms()
+        if now_ms < self._next_ms:
+            return False
+        waiting = self._waiting()
+        if self._is_sweep_due() or waiting.unnamed_at:
+            return True
+        if waiting.unneeded and waiting != self._done:
+            return True
+        self._next_ms = now_ms + self._leader.settings.free_interval_ms
+        return False
+
+    async def step(self) -> None:
+        """Free what may go now, and prepare for the rest. Raises: Refused, WoodpeckerError."""
+        leader = self._leader
+        self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
+        has_archive = is_archived(leader.sequencer.fold)
+        if has_archive and not self._is_marked:
+            await self._mark()
+        if has_archive and self._is_sweep_due():
+            await self._sweep()
+        waiting = self._waiting()
+        await leader.settled()
+        stored = await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))
+        record = stored.record or CheckpointsRecord()
+        layout = await layout_of(leader)
+        if has_archive:
+            await self._dead.delete(layout.safe)
+        waiting = replace(
+            waiting, unnamed_at=self._dead.unnamed_at, dead_bytes=self._dead.size_bytes
+        )
+        steps = plan(layout, record, waiting, is_archived=has_archive)
+        if steps.trim_to:
+            await self._retention.trim(steps.trim_to, passes_subscriptions=True)
+        self._roll_if_due(layout, steps)
+        if steps.needs_checkpoint:
+            await self._advance_checkpoints(record)
+        self._done = None if steps.free_to or steps.needs_roll else waiting
+
+    def _is_sweep_due(self) -> bool:
+        leader = self._leader
+        is_time = leader.runtime.monotonic_ms() >= self._next_sweep_ms
+        return is_time and is_archived(leader.sequencer.fold)
+
+    def _waiting(self) -> Waiting:
+        fold = self._leader.sequencer.fold
+        if fold.next_seq > self._seen_end:
+            self._news_end = self._seen_end = fold.next_seq
+        if not is_archived(fold):
+            return Waiting(unneeded=self._retention.unneeded, news_end=self._news_end)
+        self._dead.notice()
+        return Waiting(
+            unneeded=min(fold.low, needed_from(fold)),
+            news_end=self._news_end,
+            unnamed_at=self._dead.unnamed_at,
+            dead_bytes=self._dead.size_bytes,
+        )
+
+    async def _mark(self) -> None:
+        """Tell backup programs [C62] and whoever seals the log that it has an archive."""
+        leader = self._leader
+        await leader.context.records.change(
+            CHECKPOINTS.key(leader.log.log_id),
+            lambda found: replace(found or CheckpointsRecord(), has_archive=True),
+        )
+        await LogSpace(leader.writer).mark_short_lived()
+        self._is_marked = True
+
+    async def _sweep(self) -> None:
+        """Look for leftover objects, and for subscriptions created while their channel was deleted."""
+        leader = self._leader
+        await self._dead.sweep()
+        if deleted := set(leader.sequencer.fold.deleted):
+            await leader.settled()
+            for cursor in await leader.log.cursors():
+                if vcid_of(cursor.name) in deleted:
+                    await cursor.delete()
+        self._next_sweep_ms = leader.runtime.monotonic_ms() + leader.settings.sweep_interval_ms
+
+    def _roll_if_due(self, layout: Layout, steps: Plan) -> None:
+        if not steps.needs_roll:
+            self._in_the_way = None
+            return
+        now_ms, settings = self._leader.runtime.monotonic_ms(), self._leader.settings
+        if self._in_the_way is None or self._in_the_way[0] != layout.open_from:
+            self._in_the_way = (layout.open_from, now_ms)
+        if is_roll_due(
+            steps.waiting_bytes,
+            now_ms - self._in_the_way[1],
+            roll_bytes=settings.free_roll_bytes,
+            patience_ms=settings.free_patience_ms,
+        ):
+            self._leader.writer.roll()
+
+    async def _advance_checkpoints(self, record: CheckpointsRecord) -> None:
+        """Save a checkpoint, after an empty record if the newest one is at the end of the log."""
+        sequencer = self._leader.sequencer
+        if record.checkpoints and record.checkpoints[0].seq >= sequencer.fold.next_seq:
+            meta = sequencer.write_control(Limit())
+            if meta.seq == self._seen_end:
+                self._seen_end = meta.end
+        await self._checkpoint()

@@ -1,0 +1,210 @@
+"""Trimming behind the archive and deleting its objects, also when the buffer disk is lost."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produce
+
+from woodpecker.client.retention import drop_trimmed
+from woodpecker.client.sealing import seal_log
+from woodpecker.errors import Unavailable
+from woodpecker.segments.object.store import NOTHING
+from woodpecker.streaming import requests
+from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.archive_records import ArchiveObject
+from woodpecker.streaming.core.batch_meta import Delete, Keep
+from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.testing.faulty import FaultySegments
+from woodpecker.testing.virtual import on_virtual_time
+
+OTHER = 8
+QUICK = {
+    "archive_interval_ms": 1000,
+    "archive_min_age_ms": 1000,
+    "archive_apart_bytes": 1,
+    "checkpoint_age_ms": 2000,
+    "free_interval_ms": 1000,
+    "free_patience_ms": 3000,
+}
+SETTLE_S = 30
+
+
+@asynccontextmanager
+async def shared_log(mode="object", **settings):
+    """Nothing is sealed unless the test calls ``seal``."""
+    async with one_node(**QUICK | settings) as (cluster, member):
+        await cluster.log.alter(mode=mode)
+        member.leader.writer.roll()
+        await cluster.create(member, OTHER, retention_age_s=86_400)
+        yield cluster, member, await produce(cluster, member, "a")
+
+
+async def seal(cluster):
+    env = cluster.site().env
+    await drop_trimmed(env, LOG)
+    await seal_log(env, LOG)
+
+
+async def keep_sealing(cluster, seconds=SETTLE_S):
+    for _ in range(seconds):
+        await asyncio.sleep(1)
+        await seal(cluster)
+
+
+async def objects_of(cluster):
+    return {one.name for one in await cluster.log.objects.list(archive.PREFIX)}
+
+
+def named_by(member):
+    return set(map(archive.name_of, member.leader.sequencer.fold.archive_objects.values()))
+
+
+async def read(cluster, member, count, **fields):
+    consuming = await consume(cluster, member, **fields)
+    try:
+        return await consuming.until(count)
+    finally:
+        await consuming.close()
+
+
+@pytest.mark.parametrize("mode", ["object", "file"])
+@on_virtual_time
+async def test_an_idle_log_is_trimmed_behind_its_archive_and_falls_silent(mode):
+    async with shared_log(mode) as (cluster, member, producing):
+        last = [await producing.put(b"%d" % n) for n in range(3)][-1]
+        await keep_sealing(cluster)
+        assert (await cluster.log.describe()).segments[0].base_seq > last.seq
+        before = len(member.site.on_objects.requests), member.leader.sequencer.acked
+        await asyncio.sleep(300)
+        assert (len(member.site.on_objects.requests), member.leader.sequencer.acked) == before
+        new = await cluster.node("n2")
+        await cluster.assign(new)
+        assert await read(cluster, new, 3) == [b"0", b"1", b"2"]
+
+
+@on_virtual_time
+async def test_uncopied_messages_stay_in_the_log():
+    async with shared_log(archive_min_age_ms=100_000) as (cluster, _, producing):
+        first = await producing.put(b"young")
+        for _ in range(10):
+            await producing.put(b"more", vcid=OTHER)
+            await asyncio.sleep(5)
+        assert await cluster.log.earliest() <= first.seq
+
+
+@on_virtual_time
+async def test_nothing_is_trimmed_or_deleted_for_a_record_that_is_not_sealed():
+    async with shared_log("file") as (cluster, member, producing):
+        message = await producing.put(b"a", vcid=OTHER)
+        await asyncio.sleep(SETTLE_S)
+        assert await cluster.log.earliest() <= message.seq
+        await keep_sealing(cluster)
+        assert await cluster.log.earliest() > message.seq
+        member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+        await asyncio.sleep(SETTLE_S)
+        assert len(await objects_of(cluster)) == 1
+        await keep_sealing(cluster)
+        assert await objects_of(cluster) == set()
+
+
+@on_virtual_time
+async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch):
+    async def is_gone(self, ref, *, token):
+        raise Unavailable("the buffer disk is gone")
+
+    async def nothing(self, ref, *, token):
+        return NOTHING
+
+    async with shared_log("file") as (cluster, member, producing):
+        await producing.put(b"old")
+        await keep_sealing(cluster)
+        # From now on, everything goes into one segment, which holds both newest checkpoints.
+        monkeypatch.setattr(member.leader.writer, "roll", lambda: None)
+        for n in range(9):
+            await producing.put(b"lost %d" % n)
+            await keep_sealing(cluster, 3)
+        ask = {"pchannel": P, "vcid": VCID, "cursor": "s"}
+        start = Start(form=StartForm.LATEST)
+        await member.endpoint.call(requests.OpenCursor(**ask, start=start, holder="h", nonce="n"))
+        with monkeypatch.context() as patched:
+            patched.setattr(FaultySegments, "recover", is_gone)
+            patched.setattr(FaultySegments, "salvage", nothing)
+            end = (await cluster.log.recover(accept_loss=True)).next_seq
+        await member.node.abandon()
+        record = (await cluster.admin.load(CHECKPOINTS.key(cluster.log.log_id))).record
+        assert end < record.checkpoints[1].seq
+        new = await cluster.node("n2")
+        await cluster.assign(new)
+        await (await produce(cluster, new, "b")).put(b"new")
+        await keep_sealing(cluster)
+        assert await read(cluster, new, 2) == [b"old", b"new"]
+        assert await objects_of(cluster) == named_by(new)
+        state = await new.endpoint.call(requests.OpenCursor(**ask, start=start, attach=False))
+        assert state.done == Position(end)
+
+
+@on_virtual_time
+async def test_the_sweep_deletes_what_earlier_leaders_left_and_spares_later_ones():
+    async with shared_log(sweep_interval_ms=10_000) as (cluster, member, producing):
+        await producing.put(b"a")
+        tick = member.leader.archive.leader_tick
+        earlier, own, later = (
+            archive.name_of(ArchiveObject(token, tick + token - 1, 0, 1)) for token in range(3)
+        )
+        for name in (earlier, own, later, f"{archive.PREFIX}unknown"):
+            await cluster.log.objects.put(name, b"x")
+        await asyncio.sleep(SETTLE_S)
+        assert await objects_of(cluster) == {*named_by(member), later, f"{archive.PREFIX}unknown"}
+        assert len(named_by(member)) == 1
+
+
+@on_virtual_time
+async def test_an_object_that_a_record_may_still_name_is_not_deleted():
+    async with shared_log(sweep_interval_ms=5_000) as (cluster, member, _):
+        store = member.leader.archive
+        with store.new_object() as new:
+            new.data += b"slices"
+            await store.write(new)
+            await asyncio.sleep(SETTLE_S)
+            assert len(await objects_of(cluster)) == 1
+        await asyncio.sleep(SETTLE_S)
+        assert await objects_of(cluster) == set()
+
+
+@on_virtual_time
+async def test_a_replaced_leader_deletes_nothing():
+    async with shared_log() as (cluster, old, producing):
+        await producing.put(b"kept")
+        await asyncio.sleep(SETTLE_S)
+        leader, new = old.leader, await cluster.node("n2")
+        await cluster.assign(new)
+        # This record reaches the old leader's fold, but never the log.
+        leader.sequencer.write_control(Delete(), vcid=VCID)
+        await asyncio.sleep(SETTLE_S)
+        assert await read(cluster, new, 1) == [b"kept"]
+
+
+@on_virtual_time
+async def test_a_plain_cursor_still_holds_the_log():
+    async with shared_log() as (cluster, _, producing):
+        first = await producing.put(b"a")
+        cursor = await cluster.log.cursor("raw", start=first.seq)
+        await asyncio.sleep(SETTLE_S)
+        assert await cluster.log.earliest() == first.seq
+        await cursor.delete()
+        await asyncio.sleep(SETTLE_S)
+        assert await cluster.log.earliest() > first.seq
+
+
+@pytest.mark.parametrize(("level", "record"), [(2, Delete()), (3, Keep(retention_age_s=5))])
+@on_virtual_time
+async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped(level, record):
+    async with one_node(level=level, **QUICK) as (cluster, member):
+        last = await (await produce(cluster, member)).put(b"x")
+        member.leader.sequencer.write_control(record, vcid=VCID)
+        await keep_sealing(cluster, 150)
+        assert (await cluster.log.describe()).segments[0].base_seq > last.seq
