@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
+from woodpecker.bench.distant.catch_up import delivered_share
 from woodpecker.bench.distant.flood import share_of_bare_puts
 from woodpecker.bench.distant.kafka import small_batches
 from woodpecker.bench.distant.members import bill_against_one_log_each
@@ -121,7 +122,8 @@ async def _quorum(base: str, plan: Plan, say: Say) -> Scores:
 async def _distant(_base: str, _plan: Plan, say: Say) -> Scores:
     say("the model of a distant bucket")
     share = await asyncio.to_thread(run_model, share_of_bare_puts)
-    return _named("distant bucket (model)", {"throughput": share})
+    delivered = await asyncio.to_thread(run_model, delivered_share)
+    return _named("distant bucket (model)", {"throughput": share, "catching up": delivered})
 
 
 async def _bill(_base: str, _plan: Plan, say: Say) -> Scores:

@@ -79,14 +79,14 @@ def scratch_directory(target: Target) -> Path:
 
 @asynccontextmanager
 async def woodpecker_server(
-    directory: Path, store: Sequence[str] = ()
+    directory: Path, store: Sequence[str] = (), *, native_port: int = 0
 ) -> AsyncIterator[tuple[str, int]]:
     """Run ``woodpecker up`` with default settings, and yield its Kafka address and process id.
 
     ``store`` holds the flags that name its store, which is otherwise made in ``directory``.
     """
     port = free_port()
-    flags = [*(store or ["--store", str(directory / "store")]), "up", "--port", "0"]
+    flags = [*(store or ["--store", str(directory / "store")]), "up", "--port", str(native_port)]
     argv = [sys.executable, "-m", "woodpecker", *flags, "--kafka", f"{HOST}:{port}"]
     async with serving(argv, port, directory / "woodpecker.log") as process:
         yield f"{HOST}:{port}", process.pid

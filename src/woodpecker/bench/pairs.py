@@ -14,10 +14,14 @@ Measure = Callable[[float], Awaitable[Slice]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """How long to measure: ``pairs`` times a slice of each."""
+    """How long to measure: ``pairs`` times a slice of each.
+
+    ``megabytes`` is the size of a backlog, where one is read. 0 makes it follow ``seconds``.
+    """
 
     pairs: int
     seconds: float
+    megabytes: int = 0
 
 
 @dataclass(slots=True)

@@ -32,6 +32,7 @@ PARTS = (
     "distant",
     "distant_kafka",
     "archiving",
+    "catch_up",
     "bill",
     "workers",
 )
@@ -68,7 +69,7 @@ async def run(target: Target, plan: Plan, say: Say, *, only: Sequence[str] = ())
 async def _measure_in_child(name: str, base: Path, plan: Plan) -> list[Found] | str:
     loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", __name__, name, str(base), str(plan.pairs), str(plan.seconds), loop,
+        sys.executable, "-m", __name__, name, str(base), json.dumps(asdict(plan)), loop,
         stdout=sys.__stderr__, env=child_environment(), preexec_fn=end_with_parent,
     )  # fmt: skip
     try:
@@ -92,8 +93,8 @@ async def _measure(name: str, base: str, plan: Plan) -> list[Found] | str:
         return str(error)
 
 
-def _main(name: str, base: str, pairs: str, seconds: str, loop: str) -> None:
-    plan = Plan(pairs=int(pairs), seconds=float(seconds))
+def _main(name: str, base: str, plan_json: str, loop: str) -> None:
+    plan = Plan(**json.loads(plan_json))
     try:
         with asyncio.Runner(loop_factory=importlib.import_module(loop).new_event_loop) as runner:
             result = runner.run(_measure(name, base, plan))

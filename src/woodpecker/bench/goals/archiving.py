@@ -75,13 +75,14 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
 
 async def _life(base: str, settings: str, seconds: float) -> _Life:
     """Load a new server. Only one runs at a time, because its backlog would disturb the other."""
-    with TemporaryDirectory(dir=base) as directory, _test_settings(settings):
+    with TemporaryDirectory(dir=base) as directory, server_settings(settings):
         async with woodpecker_server(Path(directory)) as (address, _):
             return await asyncio.to_thread(_load, address, seconds)
 
 
 @contextmanager
-def _test_settings(settings: str) -> Iterator[None]:
+def server_settings(settings: str) -> Iterator[None]:
+    """Give the servers that are started meanwhile these settings, which users cannot set."""
     os.environ[TEST_VARIABLE] = settings
     try:
         yield

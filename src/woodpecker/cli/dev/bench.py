@@ -351,13 +351,17 @@ def targets(
     only: Annotated[
         list[str] | None, typer.Option(metavar="PART", help="measure only this part of the table")
     ] = None,
+    megabytes: Annotated[
+        int | None, typer.Option(min=16, help="of the backlog on a real server, for catch_up")
+    ] = None,
     quick: Annotated[bool, typer.Option("--quick", help="take less time; less exact")] = False,
 ) -> None:
     """Measure the table of docs/performance.md: each target beside its limit or a peer."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
-    plan = Plan(pairs=pairs or (1 if quick else 3), seconds=seconds or (0.2 if quick else 0.8))
+    pairs, seconds = pairs or (1 if quick else 3), seconds or (0.2 if quick else 0.8)
+    plan = Plan(pairs=pairs, seconds=seconds, megabytes=megabytes or 0)
     measure(run, lambda target, say: bench.run(target, plan, say, only=only or ()))
 
 
