@@ -6,7 +6,6 @@ import mmap
 import struct
 from hashlib import blake2b
 
-MAX_KEYS = 4_000_000
 SLOT_BYTES = 24  # a hash of 128 bits and an offset
 LOAD = 0.72  # this fits four million keys into 128 MiB
 

@@ -14,6 +14,7 @@ from woodpecker.streaming.core.compaction import (
     tombstones_expired,
 )
 from woodpecker.streaming.core.key_map import KeyMap
+from woodpecker.streaming.settings import DEFAULTS
 
 
 @settings(max_examples=50, deadline=None)
@@ -30,7 +31,7 @@ def test_the_key_map_is_a_dictionary_of_limited_size(keys, max_keys):
 
 
 def test_the_largest_key_map_takes_128_mib():
-    assert (key_map.MAX_KEYS / key_map.LOAD + 1) * key_map.SLOT_BYTES <= 128 << 20
+    assert (DEFAULTS.compaction_max_keys / key_map.LOAD + 1) * key_map.SLOT_BYTES <= 128 << 20
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Trim
 from woodpecker.streaming.core.values import TOMBSTONE, Start, StartForm, is_tombstone
-from woodpecker.streaming.node.archive import compaction, keyed_entries
+from woodpecker.streaming.node.archive import keyed_entries
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -171,9 +171,8 @@ async def test_compaction_waits_for_the_lags_and_the_ratio():
 
 
 @on_virtual_time
-async def test_a_full_key_map_leaves_the_rest_of_a_batch_to_the_next_compaction(monkeypatch):
-    monkeypatch.setattr(compaction, "MAX_KEYS", 2)
-    async with a_topic() as topic:
+async def test_a_full_key_map_leaves_the_rest_of_a_batch_to_the_next_compaction():
+    async with a_topic(compaction_max_keys=2) as topic:
         await topic.set_policy()
         await topic.kafka(*[(b"%d" % (at % 3), b"v") for at in range(7)])
         await until(lambda: topic.archive.clean_offset)
@@ -263,8 +262,8 @@ async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, m
     small = {
         "archive_object_bytes": rng.choice((1, 1 << 20)),
         "archive_slice_bytes": rng.choice((200, 5_000)),
+        "compaction_max_keys": rng.choice((3, 100)),
     }
-    monkeypatch.setattr(compaction, "MAX_KEYS", rng.choice((3, 100)))
     async with a_topic(**small) as topic:
         await topic.set_policy(delete_retention_ms=rng.choice((0, 2_000)))
         for _ in range(20):

@@ -15,7 +15,7 @@ from woodpecker.streaming.core.compaction import (
     is_superseded,
     may_drop_tombstone,
 )
-from woodpecker.streaming.core.key_map import MAX_KEYS, KeyMap
+from woodpecker.streaming.core.key_map import KeyMap
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
 from woodpecker.streaming.node.archive.pace import Pace
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -84,7 +84,7 @@ class Compaction:
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
         """
-        most_keys = MAX_KEYS
+        most_keys = self._leader.settings.compaction_max_keys
         keys = KeyMap(
             min(most_keys, sum(one.messages for one in due.dirty)),
             bytes.fromhex(self._leader.runtime.token()),
