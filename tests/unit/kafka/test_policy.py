@@ -181,13 +181,29 @@ async def test_an_interrupted_change_is_undone_in_every_partition(monkeypatch, i
             assert sorted(kept(service)) == [(False, None), (True, None)]
             if not is_restarted:
                 await check(service)
-                await send_policy(*delayed[0])
+                with pytest.raises(Refused, match="later change"):
+                    await send_policy(*delayed[0])
                 await check(service)
                 return
             monkeypatch.setattr(Changes, "repair", lambda *_: asyncio.sleep(0))
         monkeypatch.undo()
         async with service_on(store) as service:
             await check(service)
+
+
+@on_virtual_time
+async def test_setting_a_policy_again_corrects_a_log_that_was_restored_from_another_moment():
+    async with a_service() as service:
+        await service.native.create_channel("t", compact=True)
+        earlier, unchanged = await record_of(service), in_logs(service, "version")
+        await service.native.alter_channel("t", compact=True, partitions=2)
+        assert in_logs(service, "version") == unchanged * 2, "a running compaction goes on"
+        for size in (1, 2, 3):
+            await service.native.alter_channel("t", compact=False, retention_bytes=size)
+        await service.records.change(VCHANNELS.key("t"), lambda _: replace(earlier, partitions=2))
+        await asyncio.sleep(1)
+        await service.native.alter_channel("t", compact=True)
+        assert kept(service) == [(True, None)] * 2
 
 
 @on_virtual_time

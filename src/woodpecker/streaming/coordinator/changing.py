@@ -13,6 +13,7 @@ from dataclasses import replace
 from weakref import WeakValueDictionary
 
 from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.owners import Owners
@@ -36,9 +37,12 @@ class Changes:
         to_repair: the names of the channels for which an empty change should be applied.
     """
 
-    def __init__(self, records: StreamRecords, owners: Owners, partitions: Partitions) -> None:
+    def __init__(
+        self, records: StreamRecords, runtime: Runtime, owners: Owners, partitions: Partitions
+    ) -> None:
         self.to_repair: dict[str, None] = {}
         self._records = records
+        self._runtime = runtime
         self._owners = owners
         self._partitions = partitions
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -76,7 +80,8 @@ class Changes:
         request = as_settings(request, record)
         attributes, age_s = _changed(record, request)
         count = await self._grow(record, request.partitions)
-        version = await self._set_policy(record, attributes, has_grown=count > record.partitions)
+        must_check = count > record.partitions or bool(request.activate)
+        version = await self._set_policy(record, attributes, must_check=must_check)
         names = (*dict(request.attributes), *request.without)
         is_age_due = request.retention_age_s is not None or record.is_policy_unsettled
         if is_age_due or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
@@ -112,25 +117,43 @@ class Changes:
             )
         return after
 
+    async def _has_policy(self, record: VchannelRecord) -> bool:
+        """Send the record's policy again, and return False if a partition has a later one.
+
+        This writes only to partitions that lack it, such as new ones, or restored ones.
+        """
+        policy = policy_of(record.attributes, record.policy_version)
+        if policy == DEFAULT_POLICY:
+            return True
+        try:
+            await send_policy(self._owners, [*await self._partitions.of(record), record], policy)
+        except Refused as error:
+            if error.refusal.kind is not ErrorCode.INVALID:
+                raise
+            return False
+        return True
+
     async def _set_policy(
-        self, record: VchannelRecord, attributes: topic_attributes.Attributes, *, has_grown: bool
+        self, record: VchannelRecord, attributes: topic_attributes.Attributes, *, must_check: bool
     ) -> int:
         """Send the policy to all partitions unless they have it, and return its version [C66]."""
-        wanted = policy_of(attributes)
-        is_missing = has_grown and wanted != DEFAULT_POLICY
-        if wanted == policy_of(record.attributes) and not (
-            is_missing or record.is_policy_unsettled
+        is_same = policy_of(attributes) == policy_of(record.attributes)
+        if (
+            is_same
+            and not record.is_policy_unsettled
+            and (not must_check or await self._has_policy(record))
         ):
             return record.policy_version
+        # After a restore, a log may know later versions than the record, but not later than now.
+        now_ms = self._runtime.now_us() // 1000
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
                 raise no_channel(record.name)
             if before.attributes != record.attributes:
                 raise _overtaken(record.name)
-            return replace(
-                before, policy_version=before.policy_version + 1, is_policy_unsettled=True
-            )
+            version = max(before.policy_version + 1, now_ms)
+            return replace(before, policy_version=version, is_policy_unsettled=True)
 
         self._unsettled.add(record.name)
         stored = await self._records.change(VCHANNELS.key(record.name), decide)

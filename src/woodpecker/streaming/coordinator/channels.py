@@ -98,7 +98,7 @@ class ChannelManager:
             self._delete_partition,
             self._placing.spread,
         )
-        self._changes = Changes(context.records, owners, self._partitions)
+        self._changes = Changes(context.records, context.runtime, owners, self._partitions)
 
     @property
     def counts(self) -> Mapping[str, int]:

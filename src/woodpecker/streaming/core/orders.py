@@ -166,7 +166,10 @@ def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Ref
     if vcid not in fold.vchannels:
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
     known = fold.policies.of(vcid)
-    if known == policy or known.version > policy.version:
+    if known.version > policy.version:
+        text = f"channel {vcid} has its policy from a later change; repeat this one if it is wanted"
+        return _refuse(fold, ErrorCode.INVALID, text)
+    if known == policy:
         return _written(fold, Place(seq=-1))
     return Write(body=SetPolicy(policy=policy), vcid=vcid)
 
