@@ -14,6 +14,7 @@ import pytest
 import pytest_asyncio
 from tests.integration import access_kit as kit
 from tests.integration.access_kit import PAYLOAD, TOPIC, Secured
+from tests.unit.kafka.txn_kit import txn_batch
 
 from woodpecker.app.streaming import make_dialer
 from woodpecker.codec.kafka_records import Record, pack
@@ -23,12 +24,13 @@ from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.kafka.wire import transactions_api as txns
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
-from woodpecker.streaming import frames, requests
+from woodpecker.streaming import frames, requests, txn_requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -41,6 +43,8 @@ ANYONE = ANY_USER | {None}
 NO_USER = set()  # it takes the cluster's secret, or several grants
 
 NODE = "standalone"
+TXN_ID = "pay.producer"  # a transactional id that fits a grant
+OF_TXN = {"pchannel": "p0", "transactional_id": TXN_ID, "producer": 1}
 CLAIMED = "pay.group"  # a group whose name fits a grant
 TOPIC_RESOURCE, SET = 2, 0
 
@@ -246,6 +250,12 @@ GRPC = {
     "Assign": (NO_USER, fixed(requests.Assign(log="none", log_id="none", **LIFE))),
     "Release": (NO_USER, fixed(requests.Release(**LIFE))),
     "Roll": (NO_USER, fixed(requests.Roll(pchannel="p0"))),
+    "VerifyTxn": (NO_USER, fixed(txn_requests.VerifyTxn(**OF_TXN, epoch=0, participants=[]))),
+    "FindTxn": (NO_USER, fixed(txn_requests.FindTxn(**OF_TXN, number=1))),
+    "WriteTxnMarkers": (
+        NO_USER,
+        fixed(txn_requests.WriteTxnMarkers(pchannel="p0", producer=1, number=1, is_commit=False)),
+    ),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }
 
@@ -256,6 +266,7 @@ DENIALS = {
     Error.TOPIC_AUTHORIZATION_FAILED,
     Error.GROUP_AUTHORIZATION_FAILED,
     Error.CLUSTER_AUTHORIZATION_FAILED,
+    Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
     Error.UNKNOWN_TOPIC_OR_PARTITION,
     Error.GROUP_ID_NOT_FOUND,
 }
@@ -266,11 +277,8 @@ def error_codes(value):
     if isinstance(value, list | tuple):
         return {code for part in value for code in error_codes(part)}
     fields = {name: getattr(value, name) for name in getattr(value, "__dataclass_fields__", ())}
-    return (
-        {fields.pop("error_code", 0)} - {0} | error_codes(list(fields.values()))
-        if fields
-        else set()
-    )
+    own = {code for name, code in fields.items() if name.endswith("error_code")} - {0}
+    return own | error_codes(list(fields.values())) if fields else set()
 
 
 def kafka(request, *, shows="", served_with=Error.NONE):
@@ -361,6 +369,28 @@ def offset_commit(group):
     return groups.OffsetCommitRequest(group_id=group, topics=[topic])
 
 
+def add_partitions(topic):
+    return txns.AddPartitionsToTxnRequest(
+        v3_and_below_transactional_id=TXN_ID,
+        v3_and_below_producer_id=1,
+        v3_and_below_producer_epoch=0,
+        v3_and_below_topics=[txns.AddedTopic(name=topic, partitions=[0])],
+    )
+
+
+def txn_offset_commit():
+    part = txns.TxnCommittedPartition(partition_index=0, committed_offset=2)
+    topic = txns.TxnCommittedTopic(name=TOPIC, partitions=[part])
+    return txns.TxnOffsetCommitRequest(**STRANGER, group_id="billing", topics=[topic])
+
+
+async def produce_with_another_id(service):
+    request = await produce_request(service)
+    request.transactional_id = "other.producer"
+    request.topic_data[0].partition_data[0].records = txn_batch(1, 0, 0, PAYLOAD)
+    return request
+
+
 def offset_fetch(group):
     topic = groups.OffsetFetchTopic(name=TOPIC, partition_indexes=[0])
     return groups.OffsetFetchRequest(group_id=group, topics=[topic])
@@ -416,6 +446,8 @@ ALL_ACLS = acls_api.DescribeAclsRequest(
 )
 OUTSIDER = {"group_id": CLAIMED, "generation_id": 1, "member_id": "none"}
 NO_MEMBER = {"served_with": Error.UNKNOWN_MEMBER_ID}
+STRANGER = {"transactional_id": TXN_ID, "producer_id": 1, "producer_epoch": 0}
+NO_PRODUCER = {"served_with": Error.INVALID_PRODUCER_ID_MAPPING}
 KAFKA = {
     "ApiVersions": (ANYONE, kafka(session_api.ApiVersionsRequest())),
     "SaslHandshake": (ANYONE, kafka(session_api.SaslHandshakeRequest(mechanism="SCRAM-SHA-256"))),
@@ -427,6 +459,28 @@ KAFKA = {
         ),
     ),
     "InitProducerId": (ANY_USER, kafka(records.InitProducerIdRequest(transaction_timeout_ms=1))),
+    "InitProducerId of a transactional id": (
+        WRITE,
+        kafka(records.InitProducerIdRequest(transactional_id=TXN_ID, transaction_timeout_ms=1)),
+    ),
+    "FindCoordinator of a transactional id": (
+        WRITE,
+        kafka(groups.FindCoordinatorRequest(key=TXN_ID, key_type=1)),
+    ),
+    "AddPartitionsToTxn": (WRITE, kafka(add_partitions(TOPIC), **NO_PRODUCER)),
+    "AddPartitionsToTxn of another topic": (NO_USER, kafka(add_partitions("db"))),
+    "AddOffsetsToTxn": (
+        WRITE,
+        kafka(txns.AddOffsetsToTxnRequest(**STRANGER, group_id="billing"), **NO_PRODUCER),
+    ),
+    "AddOffsetsToTxn of a reader's group": (
+        NO_USER,
+        kafka(txns.AddOffsetsToTxnRequest(**STRANGER, group_id=CLAIMED)),
+    ),
+    # It takes `write` on the id and `read` on the topic, and none of these users has both.
+    "TxnOffsetCommit": (NO_USER, kafka(txn_offset_commit())),
+    "EndTxn": (WRITE, kafka(txns.EndTxnRequest(**STRANGER, committed=False), **NO_PRODUCER)),
+    "Produce with another id": (NO_USER, kafka(produce_with_another_id)),
     "Metadata": (ANY_GRANT, kafka(topics.MetadataRequest(), shows=TOPIC)),
     "Metadata that creates a topic": (MANAGE, kafka(auto_create)),
     "DescribeConfigs": (

@@ -105,8 +105,8 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
         )
     if head.attributes & CONTROL:
         raise BadBatch(Defect.INVALID, "a control batch from a producer")
-    if head.attributes & TRANSACTIONAL:
-        raise BadBatch(Defect.INVALID, "transactions of Kafka are not supported")
+    if head.attributes & TRANSACTIONAL and head.producer_id < 0:
+        raise BadBatch(Defect.INVALID, "a transactional batch without a producer id")
     if head.attributes & 7 >= len(CODECS):
         raise BadBatch(Defect.UNKNOWN_CODEC, f"codec {head.attributes & 7}")
     if head.producer_id >= 0 and (head.sequence < 0 or head.producer_epoch < 0):

@@ -6,12 +6,14 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
+from woodpecker.kafka.txn_ports import Transactions
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
@@ -75,9 +77,11 @@ class RequestContext:
     brokers: Brokers
     authorizer: Authorizer
     quotas: ConsumerQuotas | None = None
+    transactions: Transactions | None = None
     auto_create: bool = True
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
+    connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
 

@@ -18,6 +18,7 @@ from woodpecker.kafka.api import (
     offsets,
     produce,
     topics,
+    transactions,
     unsupported,
 )
 from woodpecker.kafka.connection import HangUp
@@ -29,6 +30,7 @@ from woodpecker.kafka.wire import (
     records_api,
     session_api,
     topics_api,
+    transactions_api,
 )
 from woodpecker.kafka.wire.apis import REFUSED
 from woodpecker.kafka.wire.frames import Request, versions_offered
@@ -38,7 +40,11 @@ Answer = Callable[[RequestContext, Any], Awaitable[object]]
 
 _ANSWERS: dict[type[Any], Answer] = {
     records_api.ProduceRequest: produce.produce,
-    records_api.InitProducerIdRequest: produce.give_producer_id,
+    records_api.InitProducerIdRequest: transactions.init_producer_id,
+    transactions_api.AddPartitionsToTxnRequest: transactions.add_partitions,
+    transactions_api.AddOffsetsToTxnRequest: transactions.add_offsets,
+    transactions_api.EndTxnRequest: transactions.end,
+    transactions_api.TxnOffsetCommitRequest: transactions.commit_offsets,
     records_api.FetchRequest: fetch.fetch,
     records_api.ListOffsetsRequest: offsets.list_offsets,
     records_api.LeaderEpochRequest: offsets.leader_epochs,

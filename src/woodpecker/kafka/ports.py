@@ -22,6 +22,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.txn_participant import Verified
 
 __all__ = [
     "NAME_RULE",
@@ -216,6 +218,7 @@ class NewBatch(Struct, frozen=True, kw_only=True):
         newest_ms: The newest create time, which is at least that of the first record.
         producer_id: -1 if the producer is not idempotent. Epoch and sequence then mean nothing.
         sequence: The sequence number of the first record.
+        verified: What the coordinator of ``transactional_id`` said, if it was asked [C69].
     """
 
     data: bytes
@@ -224,6 +227,8 @@ class NewBatch(Struct, frozen=True, kw_only=True):
     producer_id: int = -1
     producer_epoch: int = -1
     sequence: int = -1
+    transactional_id: str | None = None
+    verified: Verified | Refusal | None = None
 
 
 class StoredBatch(Struct, frozen=True, kw_only=True):
@@ -476,6 +481,9 @@ class Groups(Protocol):
         Raises:
             Refused: LEADER_NOT_AVAILABLE.
         """
+
+    async def stable(self, group: str) -> Mapping[int, Committed | None]:
+        """Do as ``committed``, but return None where a transaction has a pending offset [C76]."""
 
     def log_of(self, group: str) -> GroupLog:
         """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""

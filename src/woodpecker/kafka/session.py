@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import count
 
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
@@ -20,6 +21,7 @@ class Session:
         listener: The name of the listener that the client connected to. It selects the broker
             addresses that the client gets.
         host: The client's address.
+        number: Grows with each connection that is accepted.
         client: The client id from the request header.
         version: The version of the request that is starting. Requests start one at a time.
         too_large: Why the records of that request were discarded, or "" if they were not.
@@ -42,6 +44,7 @@ class Session:
 
     listener: str
     host: str
+    number: int = field(default_factory=count().__next__)
     client: str = ""
     version: int = 0
     too_large: str = ""

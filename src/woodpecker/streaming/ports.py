@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from woodpecker.streaming import frames, requests
+from woodpecker.streaming import frames, requests, txn_requests
 from woodpecker.streaming.requests import Request
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
@@ -94,7 +94,7 @@ class ManagerServer(Protocol):
         """Serve one Status stream until it ends."""
 
     async def manage(self, request: Request[Reply]) -> Reply:
-        """Assign, Release, AppendControl."""
+        """Answer one of ``MANAGER_REQUESTS``."""
 
 
 class AssignmentServer(Protocol):
@@ -121,6 +121,9 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Release,
     requests.AppendControl,
     requests.Roll,
+    txn_requests.VerifyTxn,
+    txn_requests.WriteTxnMarkers,
+    txn_requests.FindTxn,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

@@ -158,6 +158,7 @@ class CommittedOffsets:
     """All that a group has committed; none: it has not, or there is no such group."""
 
     offsets: Sequence[CommittedOffset]
+    pending: Sequence[int] = ()  # the vcids for which an unfinished transaction has an offset
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

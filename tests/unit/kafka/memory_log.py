@@ -194,6 +194,8 @@ class MemoryLog:
     async def committed(self, group):
         return dict(self.groups[group].offsets) if group in self.groups else {}
 
+    stable = committed
+
     def log_of(self, group):
         return self
 

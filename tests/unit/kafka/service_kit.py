@@ -14,6 +14,7 @@ from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer
@@ -147,11 +148,13 @@ class Service:
         ask = functools.partial(ask_home, env)
         groups = LedGroups(self.node, self.records, env.routing.owner, ask)
         self.server = KafkaServer(self.runtime)
+        partitions = LedPartitions(self.node, self.records)
         self.context = RequestContext(
             session=Session(listener="", host=""),
             runtime=self.runtime,
             topics=ChannelTopics(env),
-            partitions=LedPartitions(self.node, self.records),
+            partitions=partitions,
+            transactions=LedTransactions(self.node, partitions),
             groups=groups,
             coordinator=Coordinator(self.runtime, groups),
             brokers=self,

@@ -20,6 +20,7 @@ from woodpecker.kafka.wire.groups_api import (
     PartitionError,
     TopicErrors,
 )
+from woodpecker.kafka.wire.transactions_api import TxnCommittedPartition, TxnCommittedTopic
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.groups import Group as StoredGroup
 
@@ -46,26 +47,36 @@ def _vcids_of(
 
 async def commit(context: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse:
     """Handle OffsetCommit. The offsets are durable before the response is sent."""
-    asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
     errors: dict[tuple[str, int], Error] = {}
-    offsets: dict[int, Committed] = {}
     try:
-        topics = await context.topics.find([topic.name for topic in request.topics])
-        known = _vcids_of([(name, one.partition_index) for name, one in asked], topics)
-        denied = {topic.name: topic_error(context, topic.name) for topic in request.topics}
-        for name, one in asked:
-            key = (name, one.partition_index)
-            errors[key] = denied[name] or _commit_error(key, one, known)
-            if not errors[key]:
-                offsets[known[key]] = _committed(one)
+        offsets, errors, known = await offsets_to_commit(context, request.topics)
         error = await _write(context, request, offsets, known)
     except Refused as refused:
         error = group_error_of(refused)
     return OffsetCommitResponse(topics=topic_errors(request.topics, errors, error))
 
 
+async def offsets_to_commit(
+    context: RequestContext, wanted: Sequence[CommittedTopic | TxnCommittedTopic]
+) -> tuple[dict[int, Committed], dict[tuple[str, int], Error], dict[tuple[str, int], int]]:
+    """Return the acceptable offsets by vcid, and each partition's error and vcid. Raises: Refused."""
+    asked = [(topic.name, one) for topic in wanted for one in topic.partitions]
+    topics = await context.topics.find([topic.name for topic in wanted])
+    known = _vcids_of([(name, one.partition_index) for name, one in asked], topics)
+    denied = {topic.name: topic_error(context, topic.name) for topic in wanted}
+    errors, offsets = {}, {}
+    for name, one in asked:
+        key = (name, one.partition_index)
+        errors[key] = denied[name] or _commit_error(key, one, known)
+        if not errors[key]:
+            offsets[known[key]] = _committed(one)
+    return offsets, errors, known
+
+
 def _commit_error(
-    key: tuple[str, int], one: CommittedPartition, known: Mapping[tuple[str, int], int]
+    key: tuple[str, int],
+    one: CommittedPartition | TxnCommittedPartition,
+    known: Mapping[tuple[str, int], int],
 ) -> Error:
     if key not in known:
         return Error.UNKNOWN_TOPIC_OR_PARTITION
@@ -74,7 +85,7 @@ def _commit_error(
     return Error.NONE
 
 
-def _committed(one: CommittedPartition) -> Committed:
+def _committed(one: CommittedPartition | TxnCommittedPartition) -> Committed:
     return Committed(
         offset=one.committed_offset,
         leader_epoch=one.committed_leader_epoch,
@@ -144,7 +155,7 @@ def _audit(
 
 
 def topic_errors(
-    topics: Sequence[CommittedTopic | OffsetDeleteTopic],
+    topics: Sequence[CommittedTopic | TxnCommittedTopic | OffsetDeleteTopic],
     errors: Mapping[tuple[str, int], Error],
     error: Error,
 ) -> list[TopicErrors]:

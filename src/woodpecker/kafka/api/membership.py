@@ -8,6 +8,7 @@ from typing import TypeVar
 from woodpecker.kafka.api.group_access import check_newcomer
 from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.ports import Refused
@@ -28,7 +29,7 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupResponse,
 )
 
-GROUP = 0
+GROUP, TRANSACTION = 0, 1
 # FindCoordinator waits for a moving coordinator, because some clients would pass the error on to
 # their application.
 MOVE_MS, LOOK_MS = 5_000.0, 100.0
@@ -43,32 +44,33 @@ Answer = TypeVar("Answer", Joined, Synced, Error)
 async def find_coordinator(
     context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    """Return the broker that coordinates a group.
-
-    Transactions are not supported, and get an error that Java clients report at once.
-    """
-    if request.key_type != GROUP:
-        return FindCoordinatorResponse(
-            error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            error_message="transactions of Kafka are not supported",
-        )
+    """Return the broker that coordinates a group or a transactional id."""
+    if request.key_type not in (GROUP, TRANSACTION):
+        text = f"coordinators of type {request.key_type} are not supported"
+        return FindCoordinatorResponse(error_code=Error.INVALID_REQUEST, error_message=text)
     until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
-        answer = await _find_home(context, request.key)
+        answer = await _find_home(context, request)
         is_moving = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
         if not is_moving or context.runtime.monotonic_ms() >= until_ms:
             return answer
         await context.runtime.sleep_ms(LOOK_MS)
 
 
-async def _find_home(context: RequestContext, group: str) -> FindCoordinatorResponse:
+async def _find_home(
+    context: RequestContext, request: FindCoordinatorRequest
+) -> FindCoordinatorResponse:
+    key, is_group = request.key, request.key_type == GROUP
     try:
-        check_group(context, group)
-        node = await context.groups.coordinator(group)
+        if is_group:
+            check_group(context, key)
+        else:
+            await transactions_for(context, key)
+        # A transactional id has the same coordinator as a group of that name would.
+        node = await context.groups.coordinator(key)
     except Refused as error:
-        return FindCoordinatorResponse(
-            error_code=group_error_of(error), error_message=error.message
-        )
+        code = group_error_of(error) if is_group else txn_error_of(context, key, error)
+        return FindCoordinatorResponse(error_code=code, error_message=error.message)
     for broker in await context.brokers.all(context.session.listener):
         # The map names a dead member for a few seconds, and franz-go gives up if it is sent there
         # twice.

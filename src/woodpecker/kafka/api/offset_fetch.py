@@ -58,7 +58,7 @@ async def _fetch_many(context: RequestContext, request: OffsetFetchRequest) -> O
         backoff = Backoff(context.runtime, timeout_ms=left_ms)
         while True:
             try:
-                return await _look_up(context, group)
+                return await _look_up(context, group, is_stable=request.require_stable)
             except Refused as refused:
                 if refused.reason not in PASSING or backoff.is_overdue():
                     return _unknown(group, group_error_of(refused))
@@ -73,11 +73,14 @@ def _unknown(request: OffsetFetchGroup, error: Error) -> FetchedGroup:
     return FetchedGroup(group_id=request.group_id, topics=topics, error_code=error)
 
 
-async def _look_up(context: RequestContext, request: OffsetFetchGroup) -> FetchedGroup:
+async def _look_up(
+    context: RequestContext, request: OffsetFetchGroup, *, is_stable: bool
+) -> FetchedGroup:
     """Build the response in one attempt. Raises: Refused."""
     check_group(context, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
-    offsets = await context.groups.committed(request.group_id)
+    groups = context.groups
+    offsets = await (groups.stable if is_stable else groups.committed)(request.group_id)
     if request.topics is None:
         topics = await context.topics.find(
             await context.topic_names.of(offsets, all_topics(context))
@@ -97,7 +100,13 @@ async def _look_up(context: RequestContext, request: OffsetFetchGroup) -> Fetche
         name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
         for name, indexes in asked.items()
     }
-    return FetchedGroup(group_id=request.group_id, topics=_fetched(found, errors))
+    fetched = _fetched(found, errors)
+    for topic in fetched:
+        for one in topic.partitions:
+            vcid = vcids.get((topic.name, one.partition_index), 0)
+            if vcid in offsets and offsets[vcid] is None:
+                one.error_code = Error.UNSTABLE_OFFSET_COMMIT
+    return FetchedGroup(group_id=request.group_id, topics=fetched)
 
 
 def _fetched(

@@ -1,4 +1,4 @@
-"""Handles Produce and InitProducerId.
+"""Handles Produce.
 
 Batches go to the log in the order of their arrival. A response is sent when all batches of its
 request are durable or refused.
@@ -6,23 +6,27 @@ request are durable or refused.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
 
 from woodpecker.codec.kafka_records import (
+    TRANSACTIONAL,
     BadBatch,
     BatchHead,
     Defect,
     OpenBatch,
     check,
+    read_head,
     unpack,
     with_append_time,
 )
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.api.login import open_partition, refusal
 from woodpecker.kafka.api.refusals import batch_error_of
+from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import (
@@ -36,8 +40,6 @@ from woodpecker.kafka.ports import (
 from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
-    InitProducerIdRequest,
-    InitProducerIdResponse,
     ProducePartition,
     ProducePartitionResponse,
     ProduceRequest,
@@ -46,6 +48,9 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.offsets import comes_after
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn_participant import Verified
 
 # Both values of acks mean the same here, because every acknowledged batch is durable.
 DURABLE = (-1, 1)
@@ -70,12 +75,20 @@ class _PendingBatch(Struct):
     append_time_ms: int = -1
 
 
+class _Transaction(Struct, frozen=True):
+    """Holds a request's transactional id, and its coordinator's answers by (vcid, producer, epoch)."""
+
+    name: str
+    answers: Mapping[tuple[int, int, int], Verified | Refusal]
+
+
 async def produce(context: RequestContext, request: ProduceRequest) -> Later:
     """Hand all batches to the log and return without waiting for them to become durable."""
     rules = context.authorizer.rules
     limited = await _limited(context, request) if rules is not None and rules.quotas else []
     if limited:
         await _wait_for_quotas(context, limited)
+    txn = None if request.transactional_id is None else await _verify(context, request)
     begun = []
     for topic in request.topic_data:
         for partition in topic.partition_data:
@@ -86,11 +99,47 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
             elif context.session.too_large:
                 one.error, one.message = Error.MESSAGE_TOO_LARGE, context.session.too_large
             else:
-                await _begin(context, one, partition)
+                await _begin(context, one, partition, txn)
     waits = [one.offset for one in begun if one.offset is not None]
     return Later(
         reversed(waits), partial(_finish, context, request.acks, begun, _throttle_ms(limited))
     )
+
+
+async def _verify(context: RequestContext, request: ProduceRequest) -> _Transaction | Refused:
+    """Check all partitions to which a transaction writes for the first time, together [C69]."""
+    name = request.transactional_id or ""
+    try:
+        transactions = await transactions_for(context, name)
+    except Refused as refused:
+        return refused
+    written: dict[Holder, list[tuple[str, int]]] = {}
+    for topic in request.topic_data:
+        if refusal(context, Right.WRITE, topic.name) is None:
+            for sent in topic.partition_data:
+                # The batch gets the same refusal later, and the response reports it then.
+                with suppress(BadBatch):
+                    head = read_head(memoryview(sent.records or b""))
+                    if head.attributes & TRANSACTIONAL:
+                        who = Holder(name, head.producer_id, head.producer_epoch)
+                        written.setdefault(who, []).append((topic.name, sent.index))
+    answers = {}
+    for who, partitions in written.items():
+        for vcid, answer in (await transactions.verify(who, partitions)).items():
+            answers[vcid, who.producer, who.epoch] = answer
+    return _Transaction(name, answers)
+
+
+def _transaction_of(
+    txn: _Transaction | Refused | None, vcid: int, head: BatchHead
+) -> tuple[str, Verified | Refusal | None]:
+    """Return the id of a transactional batch, and what its coordinator said. Raises: Refused."""
+    if txn is None:
+        text = "a transactional batch in a request without a transactional id"
+        raise Refused(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
+    if isinstance(txn, Refused):
+        raise Refused(txn.reason, txn.message)
+    return txn.name, txn.answers.get((vcid, head.producer_id, head.producer_epoch))
 
 
 async def _limited(context: RequestContext, request: ProduceRequest) -> list[Partition]:
@@ -121,7 +170,12 @@ async def _wait_for_quotas(context: RequestContext, partitions: list[Partition])
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
-async def _begin(context: RequestContext, one: _PendingBatch, sent: ProducePartition) -> None:
+async def _begin(
+    context: RequestContext,
+    one: _PendingBatch,
+    sent: ProducePartition,
+    txn: _Transaction | Refused | None,
+) -> None:
     try:
         data = sent.records or b""
         head = check(memoryview(data))
@@ -133,6 +187,9 @@ async def _begin(context: RequestContext, one: _PendingBatch, sent: ProduceParti
         if rules.has_append_time:
             one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
             data = with_append_time(data, newest_ms)
+        name = verified = None
+        if head.attributes & TRANSACTIONAL:
+            name, verified = _transaction_of(txn, partition.vcid, head)
         batch = NewBatch(
             data=data,
             count=head.count,
@@ -140,6 +197,8 @@ async def _begin(context: RequestContext, one: _PendingBatch, sent: ProduceParti
             producer_id=head.producer_id,
             producer_epoch=head.producer_epoch,
             sequence=head.sequence,
+            transactional_id=name,
+            verified=verified,
         )
         one.offset = partition.produce(batch, context.session.producers)
     except BadBatch as error:
@@ -241,15 +300,4 @@ def _finish_one(one: _PendingBatch) -> ProducePartitionResponse:
             one.error, one.message = error.reason, error.message
     return ProducePartitionResponse(
         index=one.index, error_code=one.error, error_message=one.message
-    )
-
-
-async def give_producer_id(
-    context: RequestContext, request: InitProducerIdRequest
-) -> InitProducerIdResponse:
-    """Issue a producer id of 63 random bits, which is unique without anything being stored."""
-    if request.transactional_id is not None:
-        return InitProducerIdResponse(error_code=Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    return InitProducerIdResponse(
-        producer_id=int(context.runtime.token()[:16], 16) >> 1, producer_epoch=0
     )

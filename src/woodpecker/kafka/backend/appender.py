@@ -8,16 +8,20 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
 from typing import Any
 
+from msgspec.structs import asdict
+
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.admission import Pressure, Refuse
-from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.batch_meta import Records, TxnRecords
 from woodpecker.streaming.core.kafka_admission import Again, validate_records
 from woodpecker.streaming.core.rates import Mode
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn_participant import number_of_write
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import ClockReading, refusal_of
@@ -42,7 +46,7 @@ class _Sent:
     """
 
     __slots__ = (
-        "_callbacks", "_error", "_is_done", "ahead_max_ms", "connection", "data", "offset",
+        "_callbacks", "_error", "_is_done", "ahead_max_ms", "batch", "connection", "offset",
         "records", "vcid",
     )  # fmt: skip
 
@@ -50,7 +54,7 @@ class _Sent:
         self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
     ) -> None:
         self.vcid = vcid
-        self.data = batch.data
+        self.batch = batch
         self.records = Records(
             count=batch.count,
             size_bytes=len(batch.data),
@@ -179,8 +183,10 @@ class BatchAppender:
             ahead_max_ms=sent.ahead_max_ms,
             wall_us=wall_us,
         )
+        if sent.batch.transactional_id is not None and isinstance(judged, Records):
+            judged = self._in_transaction(sent, sent.batch.transactional_id, now)
         if isinstance(judged, Records):
-            return self._write(sent, now)
+            return self._write(sent, judged, now)
         if isinstance(judged, Again):
             leader.counts.repeat()
             sent.offset = judged.offset
@@ -191,12 +197,21 @@ class BatchAppender:
             self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
         return True
 
-    def _write(self, sent: _Sent, now: ClockReading) -> bool:
+    def _in_transaction(self, sent: _Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
+        """Give a batch the number of its transaction, or refuse it [C70]."""
+        fold, records = self._leader.sequencer.fold, sent.records
+        who = Holder(name, records.producer, records.epoch)
+        number = number_of_write(fold, sent.vcid, who, sent.batch.verified, now.monotonic_us)
+        if isinstance(number, Refusal):
+            return Refuse(refusal=number, rests_on=fold.next_seq)
+        return TxnRecords(**asdict(records), number=number, transactional_id=name)
+
+    def _write(self, sent: _Sent, records: Records, now: ClockReading) -> bool:
         leader, sequencer = self._leader, self._leader.sequencer
         answer = partial(self._answer, sent, now)
         try:
             meta = sequencer.write_control(
-                sent.records, vcid=sent.vcid, payload=sent.data, answer=answer, now=now
+                records, vcid=sent.vcid, payload=sent.batch.data, answer=answer, now=now
             )
         except WoodpeckerError as error:
             if isinstance(error, NotWritten) and sequencer.ended is None:
@@ -212,7 +227,7 @@ class BatchAppender:
         sent.offset, self._full_since_ms = meta.column.offset, None
         if sent.connection.refused:
             sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
-        leader.context.quotas.wrote(leader.name, sequencer.fold, sent.vcid, len(sent.data))
+        leader.context.quotas.wrote(leader.name, sequencer.fold, sent.vcid, sent.records.size_bytes)
         return True
 
     def _may_wait_for_space(self, now_ms: float) -> bool:

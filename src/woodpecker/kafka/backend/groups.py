@@ -68,7 +68,10 @@ class LedGroupLog:
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: Refused."""
-        changed = changes(self.groups.get(group), offsets, self.leader.sequencer.next_tick)
+        # Even an unchanged offset must be written if it overrules a pending one [C76].
+        is_pending = group in self.leader.sequencer.fold.pending_offsets
+        before = None if is_pending else self.groups.get(group)
+        changed = changes(before, offsets, self.leader.sequencer.next_tick)
         if changed:
             await self._write([Commit(group=group, offsets=part) for part in _parts(changed)])
         elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
@@ -132,6 +135,8 @@ class LedGroupLog:
     async def _expire(self) -> None:
         for name in expired(self.groups, self.leader.sequencer.next_tick):
             if name not in self.groups or self._has_members(name):
+                continue
+            if name in self.leader.sequencer.fold.pending_offsets:
                 continue
             try:
                 await self.forget(name)
@@ -241,19 +246,21 @@ class LedGroups:
         Raises:
             Refused: LEADER_NOT_AVAILABLE.
         """
+        return _by_vcid(await self._fetch(group))
+
+    async def stable(self, group: str) -> Mapping[int, Committed | None]:
+        """Do as ``committed``, but return None where a transaction has a pending offset [C76]."""
+        found = await self._fetch(group)
+        return {**_by_vcid(found), **dict.fromkeys(found.pending)}
+
+    async def _fetch(self, group: str) -> CommittedOffsets:
         try:
             homes = self._homes or await self._find_homes()
             if not homes:
                 raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
-            found = await self._ask(GetCommitted(pchannel=_pchannel(group, homes), group=group))
+            return await self._ask(GetCommitted(pchannel=_pchannel(group, homes), group=group))
         except WoodpeckerError as error:
             raise refused_by(error) from error
-        return {
-            one.vcid: Committed(
-                offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata
-            )
-            for one in found.offsets
-        }
 
     def log_of(self, group: str) -> LedGroupLog:
         """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
@@ -327,6 +334,13 @@ class LedGroups:
             owner = self._node.owners.get(f"p{number}")
             if owner is not None and owner.serving is not None and owner.serving.refusal is None:
                 yield owner.name, owner.serving
+
+
+def _by_vcid(found: CommittedOffsets) -> dict[int, Committed]:
+    return {
+        one.vcid: Committed(offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata)
+        for one in found.offsets
+    }
 
 
 def _pchannel(group: str, homes: int) -> str:

@@ -90,8 +90,13 @@ class LedPartitions:
         except WoodpeckerError as error:
             raise refused_by(error) from error
 
+    def leader_of(self, topic: str, index: int) -> PchannelLeader:
+        """Return the leader of a partition that was just opened. Raises: refusals.Refused: MOVED."""
+        known = self._known.get((topic, index))
+        return self._node.leader_of("" if known is None else known.pchannel)
+
     async def _look_up(self, topic: str, index: int) -> _Known:
-        record = await self._record(topic, index)
+        record = await self.record(topic, index)
         if len(self._known) >= MOST_KNOWN:
             self._known.clear()
         known = self._known[topic, index] = _Known(record.vcid, record.pchannel, record.epoch)
@@ -133,7 +138,7 @@ class LedPartitions:
         # Partitions share one read, unless it may be older than the partition or its last change.
         if record is None or announced or read_at <= fold.vchannels[partition.vcid].seq:
             read_at = fold.next_seq
-            record = await self._record(topic, 0)
+            record = await self.record(topic, 0)
             if len(led.topics) >= MOST_KNOWN:
                 led.topics.clear()
             led.topics[topic] = record, read_at
@@ -151,7 +156,7 @@ class LedPartitions:
             return None
         return led.partitions.get(known.vcid)
 
-    async def _record(self, topic: str, index: int) -> VchannelRecord:
+    async def record(self, topic: str, index: int) -> VchannelRecord:
         """Load the partition's channel record from the store, bypassing all caches.
 
         Raises:

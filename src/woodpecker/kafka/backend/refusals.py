@@ -8,6 +8,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.txn_coordinator import BAD_STATE, CONCURRENT, UNKNOWN_PRODUCER
+from woodpecker.streaming.core.txn_participant import UNVERIFIED
 from woodpecker.streaming.node.refusals import refusal_from
 
 _REASONS = {
@@ -29,9 +31,17 @@ _INVALID = {
     TOO_LARGE: Error.MESSAGE_TOO_LARGE,
     BAD_TIME: Error.INVALID_TIMESTAMP,
     QUOTA: Error.POLICY_VIOLATION,
+    BAD_STATE: Error.INVALID_TXN_STATE,
+    UNKNOWN_PRODUCER: Error.INVALID_PRODUCER_ID_MAPPING,
 }
+_LATER = {CONCURRENT: Error.CONCURRENT_TRANSACTIONS, UNVERIFIED: Error.NOT_ENOUGH_REPLICAS}
 RETRIABLE = frozenset(
-    {Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT}
+    {
+        Error.NOT_LEADER_OR_FOLLOWER,
+        Error.LEADER_NOT_AVAILABLE,
+        Error.REQUEST_TIMED_OUT,
+        Error.NOT_ENOUGH_REPLICAS,
+    }
 )
 
 
@@ -39,6 +49,8 @@ def refused(refusal: Refusal) -> Refused:
     """Return the refusal with Kafka's error code."""
     if refusal.kind is ErrorCode.INVALID:
         return Refused(_INVALID.get(refusal.reason, Error.INVALID_REQUEST), refusal.message)
+    if refusal.kind is ErrorCode.LATER and refusal.reason in _LATER:
+        return Refused(_LATER[refusal.reason], refusal.message)
     return Refused(_REASONS.get(refusal.kind, Error.LEADER_NOT_AVAILABLE), refusal.message)
 
 

@@ -12,6 +12,7 @@ from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import session_api as session
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS
 
@@ -113,8 +114,46 @@ _ALL = (
     Api(19, "CreateTopics", topics.CreateTopicsRequest, topics.CreateTopicsResponse, 2, 4),
     Api(20, "DeleteTopics", topics.DeleteTopicsRequest, topics.DeleteTopicsResponse, 1, 3),
     Api(21, "DeleteRecords", records.DeleteRecordsRequest, records.DeleteRecordsResponse, 0, 1),
-    Api(22, "InitProducerId", records.InitProducerIdRequest, records.InitProducerIdResponse, 0, 1),
+    Api(
+        22,
+        "InitProducerId",
+        records.InitProducerIdRequest,
+        records.InitProducerIdResponse,
+        0,
+        4,
+        flexible_from=2,
+        levels={2: KAFKA_TRANSACTIONS},
+    ),
     Api(23, "OffsetForLeaderEpoch", records.LeaderEpochRequest, records.LeaderEpochResponse, 2, 3),
+    Api(
+        24,
+        "AddPartitionsToTxn",
+        txn.AddPartitionsToTxnRequest,
+        txn.AddPartitionsToTxnResponse,
+        0,
+        2,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
+    Api(
+        25,
+        "AddOffsetsToTxn",
+        txn.AddOffsetsToTxnRequest,
+        txn.AddOffsetsToTxnResponse,
+        0,
+        2,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
+    Api(26, "EndTxn", txn.EndTxnRequest, txn.EndTxnResponse, 0, 2, levels={0: KAFKA_TRANSACTIONS}),
+    Api(
+        28,
+        "TxnOffsetCommit",
+        txn.TxnOffsetCommitRequest,
+        txn.TxnOffsetCommitResponse,
+        0,
+        3,
+        flexible_from=3,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
     Api(29, "DescribeAcls", acls.DescribeAclsRequest, acls.DescribeAclsResponse, 1, 1),
     Api(32, "DescribeConfigs", topics.DescribeConfigsRequest, topics.DescribeConfigsResponse, 1, 3),
     Api(33, "AlterConfigs", topics.AlterConfigsRequest, topics.AlterConfigsResponse, 0, 1),

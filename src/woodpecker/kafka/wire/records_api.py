@@ -222,6 +222,8 @@ class LeaderEpochResponse:
 class InitProducerIdRequest:
     transactional_id: Text | None = None
     transaction_timeout_ms: Int32
+    producer_id: Int64 = since(3, default=-1)
+    producer_epoch: Int16 = since(3, default=-1)
 
 
 @message

@@ -17,6 +17,7 @@ from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
@@ -150,12 +151,14 @@ class KafkaRole:
         parts.push_async_callback(coordinator.close)
         level = KnownLevel(records, runtime)
         await process.patiently(level.load)
+        partitions = LedPartitions(member.node, records)
         await server.serve(
             RequestContext(
                 session=Session(listener="", host=""),
                 runtime=runtime,
                 topics=ChannelTopics(env),
-                partitions=LedPartitions(member.node, records),
+                partitions=partitions,
+                transactions=LedTransactions(member.node, partitions),
                 groups=groups,
                 coordinator=coordinator,
                 brokers=brokers,

@@ -30,6 +30,7 @@ from woodpecker.streaming.core.txn_records import (
     TxnAdd,
     TxnDecision,
     TxnEpoch,
+    in_parts,
 )
 
 # Epochs have 16 bits, and the highest one is left for a timeout to fence the producer with.
@@ -38,8 +39,11 @@ TIMEOUT_MAX_MS = 3_600_000
 ID_MAX_BYTES = 1_024
 KEPT_US = 7 * 24 * 3_600_000_000  # for an id without an unfinished transaction
 IDS_MAX = 65_536  # in one log
-RECORD_ROOM_BYTES = 32 << 10  # for the participants in one record
 PARTICIPANT_BYTES = 24  # at most, without its strings
+NEEDS_UPGRADE = (
+    "Kafka's transactions need feature level 3: upgrade all members, then run "
+    "`woodpecker cluster upgrade`"
+)
 
 # The values of ``Refusal.reason``. A fenced producer gets the kind STALE_PRODUCER.
 BAD_STATE = "transaction state"
@@ -208,16 +212,8 @@ def concurrent(who: Holder) -> Refusal:
 
 def _additions(who: Holder, new: Sequence[Participant]) -> Sequence[IdRecord]:
     """Return records that add the participants and each fit into a stream column."""
-    parts: list[list[Participant]] = []
-    room = 0
-    for one in new:
-        size = PARTICIPANT_BYTES + len(f"{one.pchannel}{one.name}".encode())
-        if size > room:
-            parts.append([])
-            room = RECORD_ROOM_BYTES
-        parts[-1].append(one)
-        room -= size
-    return [TxnAdd(transactional_id=who.transactional_id, participants=tuple(p)) for p in parts]
+    parts = in_parts(new, lambda one: PARTICIPANT_BYTES + len(f"{one.pchannel}{one.name}".encode()))
+    return [TxnAdd(transactional_id=who.transactional_id, participants=part) for part in parts]
 
 
 def _not_holder(row: TransactionalId, who: Holder) -> Refusal | None:

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_records import GroupMarker, Marker, Target
 
@@ -40,16 +41,22 @@ class Verified(Struct, frozen=True):
 def needs_check(fold: Fold, target: Target, who: Holder) -> bool:
     """Return whether a write could be the first of its transaction here [C69]."""
     txn = fold.open_txns.of(target, who.producer)
-    return txn is None or txn.epoch != who.epoch
+    return txn is None or not _is_held_by(txn, who)
 
 
-def needs_proof(fold: Fold, target: Target, producer: int) -> bool:
-    """Return whether the coordinator must prove its ownership when it is asked.
+def _is_held_by(txn: OpenTxn, who: Holder) -> bool:
+    # Permissions are checked for the transactional id, so the producer id alone must not suffice.
+    return txn.epoch == who.epoch and txn.transactional_id == who.transactional_id
 
-    A replaced coordinator may call a transaction open that has long ended. That does no harm to a
-    participant that remembers the producer's last marker.
+
+def closed_number(fold: Fold, target: Target, producer: int) -> int | None:
+    """Return the number of the producer's last marker, or None if none is remembered.
+
+    With None, the coordinator must prove its ownership when it is asked, because a replaced one may
+    call a transaction open that has long ended.
     """
-    return (target, producer) not in fold.closed_txns
+    closed = fold.closed_txns.get((target, producer))
+    return None if closed is None else closed.number
 
 
 def number_of_write(
@@ -62,7 +69,7 @@ def number_of_write(
         now_us: the monotonic clock.
     """
     txn = fold.open_txns.of(target, who.producer)
-    if txn is not None and txn.epoch == who.epoch:
+    if txn is not None and _is_held_by(txn, who):
         return txn.number
     if txn is not None and txn.epoch > who.epoch:
         text = f"Kafka producer {who.producer}: epoch {who.epoch} was replaced by {txn.epoch}"
@@ -70,11 +77,11 @@ def number_of_write(
     if isinstance(answer, Refusal):
         return answer
     if answer is not None and txn is None:
-        closed = fold.closed_txns.get((target, who.producer))
+        closed = closed_number(fold, target, who.producer)
         if closed is None:
             is_current = answer.is_proven and now_us - answer.asked_us < FRESH_US
         else:
-            is_current = answer.number > closed.number
+            is_current = answer.number > closed
         if is_current:
             return answer.number
     return unverified(who, "an earlier transaction is being ended")

@@ -11,11 +11,16 @@ record of a transactional batch.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
 from msgspec import Struct
 
 NO_NUMBER = -1
 NO_PRODUCER = (-1, -1)  # a producer id and an epoch
+PART_BYTES = 32 << 10  # for the participants or the offsets in one record
 
+Item = TypeVar("Item")
 Target = int | str
 """Identifies a participant within its log: a partition by its vcid, or a group by its name."""
 
@@ -130,3 +135,17 @@ class GroupMarker(Struct, frozen=True, kw_only=True):
 
 IdRecord = TxnEpoch | TxnAdd | TxnDecision | TxnComplete | TxnForget
 TxnRecord = IdRecord | TxnOffsets | Marker | GroupMarker
+
+
+def in_parts(items: Iterable[Item], size_of: Callable[[Item], int]) -> Iterator[tuple[Item, ...]]:
+    """Split items into parts that each fit into one record."""
+    part: list[Item] = []
+    size = 0
+    for item in items:
+        if part and size + size_of(item) > PART_BYTES:
+            yield tuple(part)
+            part, size = [], 0
+        part.append(item)
+        size += size_of(item)
+    if part:
+        yield tuple(part)

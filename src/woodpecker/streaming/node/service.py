@@ -16,6 +16,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
@@ -40,6 +41,7 @@ from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.node.told_clock import ToldClock
+from woodpecker.streaming.node.txn.service import NodeTransactions
 from woodpecker.streaming.node.unary_requests import (
     append_control,
     committed,
@@ -51,6 +53,7 @@ from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.streaming.txn_requests import TxnRequest
 
 Reply = TypeVar("Reply")
 
@@ -80,7 +83,7 @@ class StreamingNode:
         store: the store that holds the service's metadata records.
         node: the node's permanent id. Only one process may use it at a time.
         host, claim: identify a cluster member, as for ``NodeSession.register``.
-        dialer: connects to coordinators. With None, no requests are relayed.
+        dialer: connects to other members. With None, no requests are relayed.
         authorizer: checks the permissions of principals. With None, only cluster members are known.
         spent: returns what this process has spent on requests. None means that they are free.
     """
@@ -110,6 +113,7 @@ class StreamingNode:
         self._claim = claim
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.lost = asyncio.Event()  # set when another process has taken this node's id
+        self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._client = client
         self._session = NodeSession(
             records,
@@ -184,6 +188,9 @@ class StreamingNode:
     def _owner_changed(self) -> None:
         self._billing.apply()
         self._statuses.wake()
+        for owner in self._owners.values():
+            if owner.serving is not None and owner.serving.refusal is None:
+                self.transactions.led(owner.serving)
         for watcher in list(self._watchers.values()):
             watcher()
 
@@ -221,6 +228,7 @@ class StreamingNode:
         for owner in list(self._owners.values()):
             await owner.close()
         self._owners.clear()
+        await self.transactions.close()
 
     def _record_changed(self, record: NodeRecord) -> None:
         _log.info("node %s: draining=%s frozen=%s", self.node, record.draining, record.frozen)
@@ -262,7 +270,7 @@ class StreamingNode:
         await self._statuses.serve(stream)
 
     async def manage(self, request: Request[Reply]) -> Reply:
-        """Answer an Assign, Release or AppendControl request."""
+        """Answer a unary request of the ManagerService."""
         return await self._answer(request)
 
     # --- internals ---
@@ -281,6 +289,10 @@ class StreamingNode:
                 return self._release(request)
             case requests.AppendControl():
                 return await self._control(request)
+        if isinstance(request, TxnRequest):
+            if not ChannelAuthorizer(self._context.authorizer).is_member:
+                raise members_only()
+            return await self.transactions.answer(request)
         if type(request) not in _ANSWERS:
             text = f"{type(request).__name__} is not known here"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))

@@ -80,6 +80,7 @@ async def committed(
     """
     # Read first: commits that arrive during the two waits are in the fold, but not durable yet.
     group = leader.sequencer.fold.groups.get(request.group)
+    pending = leader.sequencer.fold.pending_offsets.get(request.group, ())
     await leader.settled()
     await leader.prove()
     return requests.CommittedOffsets(
@@ -91,7 +92,8 @@ async def committed(
                 metadata=one.metadata,
             )
             for vcid, one in (() if group is None else group.offsets)
-        ]
+        ],
+        pending=[one.vcid for one in pending],
     )
 
 

@@ -477,10 +477,12 @@ class GetCommittedRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ...) -> None: ...
 
 class CommittedOffsets(_message.Message):
-    __slots__ = ("offsets",)
+    __slots__ = ("offsets", "pending")
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_FIELD_NUMBER: _ClassVar[int]
     offsets: _containers.RepeatedCompositeFieldContainer[CommittedOffset]
-    def __init__(self, offsets: _Optional[_Iterable[_Union[CommittedOffset, _Mapping]]] = ...) -> None: ...
+    pending: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, offsets: _Optional[_Iterable[_Union[CommittedOffset, _Mapping]]] = ..., pending: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CommittedOffset(_message.Message):
     __slots__ = ("vcid", "offset", "leader_epoch", "metadata")

@@ -156,6 +156,72 @@ class RollRequest(_message.Message):
     pchannel: str
     def __init__(self, pchannel: _Optional[str] = ...) -> None: ...
 
+class VerifyTxnRequest(_message.Message):
+    __slots__ = ("pchannel", "transactional_id", "producer", "epoch", "participants", "prove")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PARTICIPANTS_FIELD_NUMBER: _ClassVar[int]
+    PROVE_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    transactional_id: str
+    producer: int
+    epoch: int
+    participants: _containers.RepeatedCompositeFieldContainer[TxnParticipant]
+    prove: bool
+    def __init__(self, pchannel: _Optional[str] = ..., transactional_id: _Optional[str] = ..., producer: _Optional[int] = ..., epoch: _Optional[int] = ..., participants: _Optional[_Iterable[_Union[TxnParticipant, _Mapping]]] = ..., prove: bool = ...) -> None: ...
+
+class TxnParticipant(_message.Message):
+    __slots__ = ("pchannel", "name", "vcid")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    name: str
+    vcid: int
+    def __init__(self, pchannel: _Optional[str] = ..., name: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+
+class TxnVerified(_message.Message):
+    __slots__ = ("number",)
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    def __init__(self, number: _Optional[int] = ...) -> None: ...
+
+class WriteTxnMarkersRequest(_message.Message):
+    __slots__ = ("pchannel", "producer", "number", "is_commit", "vcids", "groups")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    IS_COMMIT_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    producer: int
+    number: int
+    is_commit: bool
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, pchannel: _Optional[str] = ..., producer: _Optional[int] = ..., number: _Optional[int] = ..., is_commit: bool = ..., vcids: _Optional[_Iterable[int]] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class FindTxnRequest(_message.Message):
+    __slots__ = ("pchannel", "transactional_id", "producer", "number")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    transactional_id: str
+    producer: int
+    number: int
+    def __init__(self, pchannel: _Optional[str] = ..., transactional_id: _Optional[str] = ..., producer: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
+
+class TxnFound(_message.Message):
+    __slots__ = ("is_unfinished",)
+    IS_UNFINISHED_FIELD_NUMBER: _ClassVar[int]
+    is_unfinished: bool
+    def __init__(self, is_unfinished: bool = ...) -> None: ...
+
 class AppendControlRequest(_message.Message):
     __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming import frames, requests
+from woodpecker.streaming import frames, requests, txn_requests
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -304,7 +304,8 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             offsets=[
                 requests.CommittedOffset(vcid=5, offset=7, leader_epoch=-1, metadata="half"),
                 requests.CommittedOffset(vcid=6, offset=0, leader_epoch=3, metadata=""),
-            ]
+            ],
+            pending=[6],
         ),
     ),
     (
@@ -341,6 +342,27 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     ),
     (requests.Release(pchannel="p0", term=3, incarnation="f" * 32, epoch=2), STATUS),
     (requests.Roll(pchannel="p0"), _DONE),
+    (
+        txn_requests.VerifyTxn(
+            pchannel="p0",
+            transactional_id="t",
+            producer=1 << 62,
+            epoch=2,
+            participants=[("p1", "orders", 5), ("p2", "readers", 0)],
+            prove=True,
+        ),
+        txn_requests.TxnVerified(number=9),
+    ),
+    (
+        txn_requests.WriteTxnMarkers(
+            pchannel="p0", producer=7, number=9, is_commit=True, vcids=[5], groups=["readers"]
+        ),
+        _DONE,
+    ),
+    (
+        txn_requests.FindTxn(pchannel="p0", transactional_id="t", producer=7, number=9),
+        txn_requests.TxnFound(is_unfinished=True),
+    ),
     (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),
     (
         requests.CreateChannel(

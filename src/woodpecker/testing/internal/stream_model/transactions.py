@@ -362,7 +362,7 @@ class TransactionsModel(Model[State]):
             return
         answers: list[Verified | None] = [None]
         if participant.needs_check(fold, target, who):
-            is_proven = participant.needs_proof(fold, target, PRODUCER)
+            is_proven = participant.closed_number(fold, target, PRODUCER) is None
             rows = [
                 self._row(log) for log in ([state.log] if is_proven else [state.log, state.stale])
             ]

@@ -1,0 +1,34 @@
+"""Keeps transactional producers from going back to an older connection [C73]."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from woodpecker.streaming.core.txn_coordinator import Holder, is_abandoned
+
+KEPT_MAX = 200_000
+
+
+class ConnectionOrder:
+    """Remembers the newest connection of each producer, for all connections of one server.
+
+    The transaction coordinator and each group coordinator count separately, because a client may
+    keep one connection for each of them to the same broker.
+    """
+
+    def __init__(self) -> None:
+        self._newest = OrderedDict[tuple[str, str], tuple[int, int, int]]()
+
+    def admit(self, who: Holder, connection: int, group: str = "") -> bool:
+        """Return whether a request may be carried out, and if so, remember its connection."""
+        key = who.transactional_id, group
+        newest = self._newest.get(key)
+        if is_abandoned(newest, who, connection):
+            return False
+        # A producer that was fenced must not erase what is known about its successor.
+        if newest is None or newest[0] != who.producer or newest[1] <= who.epoch:
+            self._newest[key] = who.producer, who.epoch, connection
+            self._newest.move_to_end(key)
+            if len(self._newest) > KEPT_MAX:
+                self._newest.popitem(last=False)
+        return True

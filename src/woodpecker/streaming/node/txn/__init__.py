@@ -1,0 +1,1 @@
+"""Kafka's transactions on a node: their coordinators, their participants, and the requests between them."""

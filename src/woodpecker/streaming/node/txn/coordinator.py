@@ -1,0 +1,259 @@
+"""Coordinates the transactional ids of one log, by the rules of ``core/txn_coordinator.py``."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+
+from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.core import txn_coordinator as rules
+from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
+from woodpecker.streaming.core.txn_coordinator import Decision, Holder
+from woodpecker.streaming.core.txn_records import IdRecord, Participant, TxnComplete, TxnForget
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.txn.peers import Peers
+from woodpecker.streaming.node.txn.writing import check_level, prove, write
+from woodpecker.streaming.txn_requests import WriteTxnMarkers
+
+MARKERS_WAIT_MS = 2_000.0  # how long a request waits for markers
+SWEEP_MS = 1_000.0
+# The record of a completion travels with the id's next record. A busy producer would otherwise pay
+# for one more write in each transaction.
+COMPLETE_AFTER_US = 10_000_000
+FORGOTTEN_AT_ONCE = 1_000
+REFUSED_PAUSE_MS = 5_000.0
+
+Decide = Callable[[TransactionalId | None], Decision]
+Guard = Callable[[], None]
+"""Is called in the step that writes, and may raise to prevent the write."""
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class TxnCoordinator:
+    """Decides transactions, sends their markers and times them out, during one term of a leader.
+
+    It takes over whatever its predecessor left unfinished. Every method can raise Refused. A caller
+    may be cancelled at any time, because markers are sent by tasks in ``tasks``.
+    """
+
+    def __init__(
+        self,
+        leader: PchannelLeader,
+        peers: Peers,
+    ) -> None:
+        self.leader = leader
+        self._peers = peers
+        self.tasks = TaskSet(leader.runtime)
+        self._rows = leader.sequencer.fold.transactional_ids
+        # For each unfinished transaction: the task that sends its markers, once it is decided.
+        self._unfinished: dict[str, asyncio.Task[bool] | None] = {}
+        self._is_sweeping = False
+        for name in self._rows:
+            self._track(name)
+
+    # --- requests of producers ---
+
+    async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
+        """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
+        decide = partial(
+            rules.init_producer,
+            who=who,
+            timeout_ms=timeout_ms,
+            new_producer=int(self.leader.runtime.token()[:16], 16) >> 1,
+            log_id=self.leader.log.log_id,
+        )
+        await self._finish_last(who.transactional_id)
+        row = await self._decide(who.transactional_id, decide)
+        # The new producer must find the offsets and the records of the old one settled.
+        if not await self._wait_for_markers(who.transactional_id):
+            raise Refused(rules.concurrent(who))
+        return row.producer, row.epoch
+
+    async def add(self, who: Holder, participants: Sequence[Participant], guard: Guard) -> None:
+        """Add participants to the open transaction, or open one."""
+        log_id = self.leader.log.log_id
+        decide = partial(rules.add_participants, who=who, participants=participants, log_id=log_id)
+        await self._finish_last(who.transactional_id)
+        guard()
+        await self._decide(who.transactional_id, decide)
+
+    async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
+        """Decide the outcome, and wait a limited time for the markers."""
+        guard()
+        decide = partial(rules.end_transaction, who=who, is_commit=is_commit)
+        await self._decide(who.transactional_id, decide)
+        await self._wait_for_markers(who.transactional_id)
+
+    # --- requests of participants ---
+
+    async def verify(
+        self, who: Holder, participants: Sequence[Participant], *, proves: bool
+    ) -> int:
+        """Return the number of the open transaction, if the participants belong to it [C69]."""
+        decide = partial(rules.verify_write, who=who, participants=participants)
+        return (await self._decide(who.transactional_id, decide, proves=proves)).number
+
+    async def is_unfinished(self, name: str, producer: int, number: int) -> bool:
+        """Return whether a transaction is open or awaits its markers [C75]."""
+        if rules.is_unfinished(self._rows.get(name), producer, number):
+            return True
+        await prove(self.leader)
+        return False
+
+    # --- requests of operators ---
+
+    @property
+    def unfinished(self) -> Mapping[str, TransactionalId]:
+        """The rows whose transaction is open or lacks markers, without a proof of ownership."""
+        waiting = self._unfinished.items()
+        return {name: self._rows[name] for name, task in waiting if not _has_succeeded(task)}
+
+    async def rows(self) -> Mapping[str, TransactionalId]:
+        """Return the durable rows of all ids, after a proof of ownership."""
+        # A log without space can still be described.
+        with suppress(Refused):
+            for name in list(self._unfinished):
+                self._complete(name)
+        rows = dict(self._rows)
+        await prove(self.leader)
+        return rows
+
+    def forget_expired(self) -> bool:
+        """Forget some of the expired ids, and return whether more may be left."""
+        expired = rules.expired_ids(self._rows, self.leader.sequencer.age_clock_us)
+        names = list(islice(expired, FORGOTTEN_AT_ONCE))
+        for name in names:
+            write(self.leader, TxnForget(transactional_id=name))
+        return len(names) == FORGOTTEN_AT_ONCE
+
+    # --- deciding ---
+
+    async def _decide(self, name: str, decide: Decide, *, proves: bool = True) -> TransactionalId:
+        """Carry out a decision without awaiting first, and return the row once it is durable.
+
+        A record that becomes durable proves ownership by itself. A decision without records needs a
+        proof, because a replaced leader could take a new request for the retry of an old one.
+        """
+        decision = decide(self._rows.get(name))
+        if isinstance(decision, Refusal):
+            if decision.reason != rules.CONCURRENT:
+                await prove(self.leader)
+            else:
+                self.leader.check_ownership_if_stale()
+            raise Refused(decision)
+        self._write(name, decision)
+        row = self._rows[name]
+        await self._wait_until_durable(row)
+        if proves and not decision:
+            await self.leader.prove()
+        return row
+
+    def _write(self, name: str, records: Sequence[IdRecord]) -> None:
+        try:
+            for record in records:
+                write(self.leader, record)
+        finally:
+            self._track(name)
+
+    async def _wait_until_durable(self, row: TransactionalId) -> None:
+        if self.leader.sequencer.acked <= row.seq:
+            await self.leader.settled()
+
+    def _track(self, name: str) -> None:
+        """Start the timer or the markers that the id's row calls for."""
+        row = self._rows.get(name)
+        if row is None or not row.is_unfinished:
+            self._unfinished.pop(name, None)
+            return
+        if self._unfinished.setdefault(name) is None and row.phase is Phase.ENDING:
+            self._unfinished[name] = self.tasks.spawn(self._send_markers(row), "send markers")
+        if not self._is_sweeping:
+            self._is_sweeping = True
+            self.tasks.spawn(self._sweep(), f"transactions of {self.leader.name}")
+
+    # --- ending ---
+
+    async def _finish_last(self, name: str) -> None:
+        """Give the id's last transaction some time to finish, so that the next can open [C67]."""
+        await check_level(self.leader)
+        await self._wait_for_markers(name)
+        self._complete(name)
+
+    async def _wait_for_markers(self, name: str) -> bool:
+        """Wait a limited time for the id's markers, and return whether none is missing."""
+        task = self._unfinished.get(name)
+        if task is not None and not task.done():
+            with suppress(TimeoutError, Stopped):
+                async with asyncio.timeout(MARKERS_WAIT_MS / 1000):
+                    await result_of(task)
+        return task is None or _has_succeeded(task)
+
+    def _complete(self, name: str) -> None:
+        if _has_succeeded(self._unfinished.get(name)):
+            self._write(name, [TxnComplete(transactional_id=name)])
+
+    async def _send_markers(self, row: TransactionalId) -> bool:
+        """Send one request to each log, once the decision is durable [C71].
+
+        Return False if the leader ended before that. Its successor finds out what was decided.
+        """
+        try:
+            await self._wait_until_durable(row)
+        except Refused:
+            return False
+        by_log: dict[str, list[Participant]] = {}
+        for one in row.participants:
+            by_log.setdefault(one.pchannel, []).append(one)
+        await asyncio.gather(*(self._mark(row, name, ones) for name, ones in by_log.items()))
+        return True
+
+    async def _mark(
+        self, row: TransactionalId, pchannel: str, participants: Sequence[Participant]
+    ) -> None:
+        request = WriteTxnMarkers(
+            pchannel=pchannel,
+            producer=row.opened_by[0],
+            number=row.number,
+            is_commit=row.is_commit,
+            vcids=[one.vcid for one in participants if one.vcid],
+            groups=[one.name for one in participants if not one.vcid],
+        )
+        while True:
+            try:
+                await self._peers.ask(pchannel, request)
+                return
+            except Refused as error:
+                _log.warning("%s refuses the markers of a transaction: %s", pchannel, error)
+                await self.leader.runtime.sleep_ms(REFUSED_PAUSE_MS)
+
+    async def _sweep(self) -> None:
+        """Abort overdue transactions and record completions, for as long as any is unfinished."""
+        while self._unfinished:
+            await self.leader.runtime.sleep_ms(SWEEP_MS)
+            # If the log has no room, the next round tries again.
+            with suppress(Refused):
+                self._sweep_once(self.leader.sequencer.age_clock_us)
+        self._is_sweeping = False
+
+    def _sweep_once(self, now_us: int) -> None:
+        for name in list(self._unfinished):
+            row = self._rows[name]
+            if rules.is_overdue(row, now_us):
+                self._write(name, rules.abort_and_fence(name, row))
+                _log.warning(
+                    "the transaction of %r is aborted, because it was open for longer than its "
+                    "transaction.timeout.ms of %d", name, row.timeout_ms,
+                )  # fmt: skip
+            elif now_us - row.tick >= COMPLETE_AFTER_US:
+                self._complete(name)
+
+
+def _has_succeeded(task: asyncio.Task[bool] | None) -> bool:
+    return task is not None and task.done() and not task.cancelled() and task.result()

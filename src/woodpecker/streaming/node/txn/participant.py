@@ -1,0 +1,167 @@
+"""The part that a log's partitions and groups take in transactions.
+
+``core/txn_participant.py`` has the rules. Every function can raise Refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+
+from msgspec.structs import astuple
+
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core import txn_participant as rules
+from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn_participant import Verified
+from woodpecker.streaming.core.txn_records import (
+    Participant,
+    PendingOffset,
+    Target,
+    TxnOffsets,
+    in_parts,
+)
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.txn.peers import Peers
+from woodpecker.streaming.node.txn.writing import check_level, prove, write
+from woodpecker.streaming.txn_requests import FindTxn, VerifyTxn, WriteTxnMarkers
+
+ASK_TIMEOUT_S = 5.0
+ASKED_AT_ONCE = 16
+YOUNG_US = 5_000_000  # a transaction that began since then is not suspected of hanging
+OFFSET_BYTES = 40  # the largest pending offset, without its metadata
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+async def verify(
+    peers: Peers, who: Holder, participants: Mapping[Participant, PchannelLeader]
+) -> Verified | Refusal:
+    """Ask the coordinator about the first writes of a transaction, all in one request [C69].
+
+    This raises nothing. If there is no answer in time, the refusal makes the client try again.
+    """
+    led = participants.items()
+    asked_us = next(iter(participants.values())).sequencer.monotonic_us
+    closed = [
+        rules.closed_number(leader.sequencer.fold, one.target, who.producer) for one, leader in led
+    ]
+
+    async def ask(*, proves: bool) -> Verified:
+        request = VerifyTxn(
+            pchannel=await peers.home_of(who.transactional_id),
+            transactional_id=who.transactional_id,
+            producer=who.producer,
+            epoch=who.epoch,
+            participants=[astuple(one) for one in participants],
+            prove=proves,
+        )
+        return Verified((await peers.ask(request.pchannel, request)).number, proves, asked_us)
+
+    try:
+        async with asyncio.timeout(ASK_TIMEOUT_S):
+            for leader in participants.values():
+                await check_level(leader)
+            answer = await ask(proves=None in closed)
+            # A replaced coordinator would give the same outdated answer to every retry.
+            is_outdated = any(answer.number <= (number or 0) for number in closed)
+            return await ask(proves=True) if is_outdated else answer
+    except TimeoutError:
+        return rules.unverified(who, "its coordinator does not answer")
+    except Refused as error:
+        is_final = error.refusal.kind in (ErrorCode.STALE_PRODUCER, ErrorCode.INVALID)
+        return error.refusal if is_final else rules.unverified(who, str(error))
+
+
+async def commit_offsets(
+    leader: PchannelLeader,
+    who: Holder,
+    group: str,
+    offsets: Mapping[int, Committed],
+    answer: Verified | Refusal | None,
+) -> None:
+    """Write a group's pending offsets without awaiting first, and wait until they are durable."""
+    sequencer = leader.sequencer
+    number = rules.number_of_write(sequencer.fold, group, who, answer, sequencer.monotonic_us)
+    if isinstance(number, Refusal):
+        await leader.settled()
+        raise Refused(number)
+    for part in _pending(who.producer, offsets):
+        record = TxnOffsets(
+            group=group,
+            transactional_id=who.transactional_id,
+            producer=who.producer,
+            epoch=who.epoch,
+            number=number,
+            offsets=part,
+        )
+        write(leader, record)
+    await leader.settled()
+
+
+def _pending(
+    producer: int, offsets: Mapping[int, Committed]
+) -> Iterator[tuple[PendingOffset, ...]]:
+    pending = (
+        PendingOffset(producer, vcid, one.offset, one.leader_epoch, one.metadata)
+        for vcid, one in offsets.items()
+    )
+    return in_parts(pending, lambda one: OFFSET_BYTES + len(one.metadata.encode()))
+
+
+async def write_markers(leader: PchannelLeader, request: WriteTxnMarkers) -> None:
+    """Write the markers that are missing, and wait until all of them are durable [C72]."""
+    await check_level(leader)
+    fold = leader.sequencer.fold
+    is_unknown = any(not (vcid in fold.offsets or vcid in fold.deleted) for vcid in request.vcids)
+    targets: Sequence[Target] = (*request.vcids, *request.groups)
+    for target in targets:
+        _mark(leader, target, request.producer, request.number, is_commit=request.is_commit)
+    # A replaced leader does not know the channels that were created since [C7].
+    await (prove(leader) if is_unknown else leader.settled())
+
+
+def _mark(
+    leader: PchannelLeader, target: Target, producer: int, number: int, *, is_commit: bool
+) -> bool:
+    marker = rules.marker_for(leader.sequencer.fold, target, producer, number, is_commit=is_commit)
+    if marker is not None:
+        write(leader, marker, 0 if isinstance(target, str) else target)
+    return marker is not None
+
+
+async def abort_hanging(leader: PchannelLeader, peers: Peers) -> None:
+    """Abort the open transactions that their coordinators will never end [C75]."""
+    young = leader.sequencer.next_tick - YOUNG_US
+    suspects: dict[tuple[str, int, int], list[Target]] = {}
+    for target, txns in leader.sequencer.fold.open_txns.items():
+        for txn in txns:
+            if txn.tick <= young:
+                key = txn.transactional_id, txn.producer, txn.number
+                suspects.setdefault(key, []).append(target)
+
+    async def examine(key: tuple[str, int, int]) -> None:
+        name, producer, number = key
+        # The next round asks again.
+        with suppress(Refused, TimeoutError):
+            async with asyncio.timeout(ASK_TIMEOUT_S):
+                home = await peers.home_of(name)
+                find = FindTxn(
+                    pchannel=home, transactional_id=name, producer=producer, number=number
+                )
+                if (await peers.ask(home, find)).is_unfinished:
+                    return
+            marked = [
+                _mark(leader, one, producer, number, is_commit=False) for one in suspects[key]
+            ]
+            if any(marked):
+                _log.warning(
+                    "%s aborts a transaction of %r that its coordinator does not know, "
+                    "as happens after a restore", leader.name, name,
+                )  # fmt: skip
+
+    await in_waves(examine, list(suspects), ASKED_AT_ONCE)

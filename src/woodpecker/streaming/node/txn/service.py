@@ -1,0 +1,107 @@
+"""Runs the coordinators and the participants of Kafka's transactions for all logs of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
+from woodpecker.streaming.node.txn.participant import YOUNG_US, abort_hanging, write_markers
+from woodpecker.streaming.node.txn.peers import Peers
+from woodpecker.streaming.ports import Dialer
+from woodpecker.streaming.requests import Done
+from woodpecker.streaming.txn_requests import (
+    FindTxn,
+    TxnFound,
+    TxnRequest,
+    TxnVerified,
+    WriteTxnMarkers,
+)
+
+UPKEEP_MS = 60_000.0
+
+
+class NodeTransactions:
+    """Keeps a ``TxnCoordinator`` for each leader, and answers the requests of other members.
+
+    It belongs to the node and not to the Kafka server, because a member without a Kafka port may
+    lead a log too, and must still send and write markers and time transactions out.
+
+    Args:
+        leader_of: returns the leader of a pchannel on this node, or raises Refused (MOVED).
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        records: StreamRecords,
+        dialer: Dialer | None,
+        leader_of: Callable[[str], PchannelLeader],
+    ) -> None:
+        self.peers = Peers(runtime, records, dialer, self.answer)
+        self._runtime = runtime
+        self._leader_of = leader_of
+        self._led: dict[str, TxnCoordinator] = {}
+        self._tasks = TaskSet(runtime)
+
+    def led(self, leader: PchannelLeader) -> TxnCoordinator:
+        """Return the coordinator in a serving leader's log, and start it if it is new."""
+        known = self._led.get(leader.name)
+        if known is None or known.leader is not leader:
+            known = self._led[leader.name] = TxnCoordinator(leader, self.peers)
+            known.tasks.spawn(self._keep_up(known), f"upkeep of transactions in {leader.name}")
+            self._tasks.spawn(self._stop_at_end(known), f"end of transactions in {leader.name}")
+        return known
+
+    def coordinators(self) -> Sequence[TxnCoordinator]:
+        """Return the coordinators of all logs that this node serves."""
+        return [one for one in self._led.values() if one.leader.refusal is None]
+
+    async def coordinator_of(self, transactional_id: str) -> TxnCoordinator:
+        """Return the id's coordinator if it is on this node. Raises: Refused: MOVED, UNAVAILABLE."""
+        return self.led(self._leader_of(await self.peers.home_of(transactional_id)))
+
+    async def answer(self, request: TxnRequest) -> TxnVerified | TxnFound | Done:
+        """Answer a member's request. Raises: Refused."""
+        leader = self._leader_of(request.pchannel)
+        if isinstance(request, WriteTxnMarkers):
+            await write_markers(leader, request)
+            return Done()
+        coordinator, name = self.led(leader), request.transactional_id
+        if isinstance(request, FindTxn):
+            found = await coordinator.is_unfinished(name, request.producer, request.number)
+            return TxnFound(is_unfinished=found)
+        who = Holder(name, request.producer, request.epoch)
+        participants = [Participant(*one) for one in request.participants]
+        return TxnVerified(number=await coordinator.verify(who, participants, proves=request.prove))
+
+    async def close(self) -> None:
+        """Stop all background work."""
+        theirs = [task for one in self._led.values() for task in one.tasks]
+        await cancel_and_wait(*self._tasks, *theirs)
+
+    async def _stop_at_end(self, coordinator: TxnCoordinator) -> None:
+        try:
+            await coordinator.leader.ended.wait()
+        finally:
+            if self._led.get(coordinator.leader.name) is coordinator:
+                del self._led[coordinator.leader.name]
+            await cancel_and_wait(*coordinator.tasks)
+
+    async def _keep_up(self, coordinator: TxnCoordinator) -> None:
+        # The first round comes early, because consumers wait for what a restore has left open.
+        await self._runtime.sleep_ms(YOUNG_US / 1000)
+        while True:
+            # If the log has no room, the next round tries again.
+            with suppress(Refused):
+                while coordinator.forget_expired():
+                    await coordinator.leader.settled()
+            await abort_hanging(coordinator.leader, self.peers)
+            await self._runtime.sleep_ms(UPKEEP_MS)
