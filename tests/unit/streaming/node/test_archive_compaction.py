@@ -138,10 +138,11 @@ async def test_an_unreadable_batch_stays_with_all_later_tombstones():
         await topic.set_policy(delete_retention_ms=0)
         await topic.kafka((b"a", None))
         await topic.kafka((b"b", b"hidden"), damage=b"\x7e")
+        await topic.kafka((b"b", None))
         await copied(topic.member)
-        await topic.kafka((b"b", b"old"), (b"b", None))
+        await topic.kafka((b"c", b"old"), (b"c", None))
         await asyncio.sleep(6)
-        assert [offset for offset, *_ in await topic.natively()] == [1, 3]
+        assert [offset for offset, *_ in await topic.natively()] == [1, 2, 4]
         assert not any(one.tombstones_us for one in topic.archive.slices), "nothing is due"
 
 
@@ -178,6 +179,15 @@ async def test_a_full_key_map_leaves_the_rest_of_a_batch_to_the_next_compaction(
         await until(lambda: topic.archive.clean_offset)
         assert topic.archive.clean_offset == 2
         assert [offset for offset, *_ in await topic.settled(5)] == [4, 5, 6]
+
+
+@on_virtual_time
+async def test_a_dirty_tombstone_does_not_expire_with_the_clean_ones_of_its_slice():
+    async with a_topic(compaction_max_keys=1) as topic:
+        await topic.set_policy(delete_retention_ms=0)
+        await topic.kafka((b"a", None), (b"b", None))
+        await until(lambda: topic.archive.clean_offset == 2)
+        assert await topic.by_kafka() == [(1, b"b", None)]
 
 
 @on_virtual_time
