@@ -53,6 +53,8 @@ UNPROVEN = frozenset(
     }
 )
 LIMITS = {
+    Error.INCONSISTENT_GROUP_PROTOCOL: "all members need the same group.protocol and an assignor "
+    "in common; stop them all to change either",
     Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
     Error.INVALID_REQUEST: f"its ids and protocol names may take {NAMES_MAX_BYTES} bytes together",
 }
