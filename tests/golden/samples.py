@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.golden import archive_samples, journal_sample, stream_samples
+from tests.golden import archive_samples, group_samples, journal_sample, stream_samples
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -328,6 +328,16 @@ BINARY = [
     ),
     Golden(
         file="stream-slice.v1", make=archive_samples.encode_slice, value=archive_samples.ENTRIES
+    ),
+    Golden(
+        file="stream-set-member.v1",
+        make=lambda: encode_column(group_samples.SET_MEMBER),
+        value=group_samples.SET_MEMBER,
+    ),
+    Golden(
+        file="stream-remove-member.v1",
+        make=lambda: encode_column(group_samples.REMOVE_MEMBER),
+        value=group_samples.REMOVE_MEMBER,
     ),
     Golden(
         file="stream-policy.v1",

@@ -45,6 +45,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-broadcast-sized.v1": decode_column,
     "stream-checkpoint.v1": decode_checkpoint,
     "stream-slice.v1": decode_slice,
+    "stream-set-member.v1": decode_column,
+    "stream-remove-member.v1": decode_column,
     "stream-policy.v1": decode_column,
     "stream-archive-changes.v1": decode_column,
 }

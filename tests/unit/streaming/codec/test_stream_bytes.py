@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.golden import group_samples
 from tests.unit.streaming.core.stories import acts, played
 
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -79,6 +80,8 @@ BODIES: list[Body] = [
     Forget(group="g", vcids=(7, 8)),
     SetPolicy(policy=Policy(compact=True, retention_bytes=9)),
     ChangeArchives(extensions=(Extension(1, 2, 3, 4, 3),)),
+    group_samples.SET_MEMBER.body,
+    group_samples.REMOVE_MEMBER.body,
     txn.TxnEpoch(transactional_id="t", producer=7, epoch=1, timeout_ms=9, log_id="l"),
     txn.TxnAdd(transactional_id="t", participants=(txn.Participant("p0", "a", 1),)),
     txn.TxnDecision(transactional_id="t", is_commit=True),
