@@ -17,6 +17,10 @@ from woodpecker.bench.peers.kafka_server import kafka_server
 
 # The records have times of the past: Kafka would delete them after a few minutes.
 SETTINGS = "auto.create.topics.enable=true\nlog.retention.ms=-1\n"
+# With Kafka's usual interval, each rebalance of the consumer protocol takes ten seconds.
+SETTINGS += (
+    "group.consumer.min.heartbeat.interval.ms=200\ngroup.consumer.heartbeat.interval.ms=200\n"
+)
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker"
 
 

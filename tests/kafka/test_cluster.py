@@ -15,6 +15,13 @@ from woodpecker.testing.servers.process import free_port
 
 PARTITIONS = 6
 TIMEOUT_S = 60
+PROTOCOLS = {
+    "classic": {
+        "session.timeout.ms": 10_000,
+        "partition.assignment.strategy": "cooperative-sticky",
+    },
+    "consumer": {"group.protocol": "consumer"},
+}
 
 
 class Sending(threading.Thread):
@@ -62,7 +69,7 @@ class Group:
 class Reading(threading.Thread):
     """A member of a group, until ``end``. Commits now and then, and what it has before it gives partitions back."""
 
-    def __init__(self, address, group):
+    def __init__(self, address, group, protocol):
         super().__init__(daemon=True)
         self._consumer = Consumer(
             {
@@ -70,9 +77,8 @@ class Reading(threading.Thread):
                 "group.id": "readers",
                 "auto.offset.reset": "earliest",
                 "enable.auto.commit": False,
-                "session.timeout.ms": 10_000,
-                "partition.assignment.strategy": "cooperative-sticky",
             }
+            | PROTOCOLS[protocol]
         )
         self._consumer.subscribe(["orders"], on_revoke=lambda *_: self._commit())
         self._ended = threading.Event()
@@ -150,7 +156,8 @@ async def start_for_kafka(cluster):
 
 
 @pytest.mark.timeout(300)
-async def test_leaders_move_and_clients_follow(tmp_path):
+@pytest.mark.parametrize("protocol", ["classic", pytest.param("consumer", marks=pytest.mark.slow)])
+async def test_leaders_move_and_clients_follow(tmp_path, protocol):
     cluster = Cluster(tmp_path)
     try:
         addresses = await start_for_kafka(cluster)
@@ -163,11 +170,18 @@ async def test_leaders_move_and_clients_follow(tmp_path):
             while await brokers_of(admin) != sorted(addresses):
                 await asyncio.sleep(0.2)
         group = Group()
-        sending, readers = Sending(everywhere), [Reading(everywhere, group) for _ in range(3)]
+        sending, readers = (
+            Sending(everywhere),
+            [Reading(everywhere, group, protocol) for _ in range(3)],
+        )
         for thread in (sending, *readers):
             thread.start()
         await more(sending)
         victim = cluster.members[0]
+        if protocol == "consumer":
+            described = admin.describe_consumer_groups(["readers"])["readers"]
+            port = (await asyncio.to_thread(described.result, TIMEOUT_S)).coordinator.port
+            victim = cluster.members[[int(one.split(":")[1]) for one in addresses].index(port)]
         await victim.kill()
         await more(sending)
         await victim.start()
