@@ -50,9 +50,12 @@ class Subscription(Position):
 
 class Group(Position):
     name = "shop.billing"
+    # The group is empty between two reads, so it can change its protocol each time.
+    protocol = "classic"
 
     def _read(self, client, count):
-        return client.read_in_group(TOPIC, self.name, count)
+        self.protocol = "consumer" if self.protocol == "classic" else "classic"
+        return client.read_in_group(TOPIC, self.name, count, self.protocol)
 
     def lags(self, client):
         return client.group_lags()

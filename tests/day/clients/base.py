@@ -27,7 +27,7 @@ STEPS = (
     "subscription_lags",  # (name) -> the number of unread messages by subscription
     "reset_subscription",  # (name, subscription, position)
     "delete_subscription",  # (name, subscription)
-    "read_in_group",  # (name, group, count) -> messages, which are committed
+    "read_in_group",  # (name, group, count, protocol) -> messages, which are committed
     "group_lags",  # () -> the number of unread messages by group
     "reset_group",  # (name, group, position)
     "delete_group",  # (group)

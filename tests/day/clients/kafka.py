@@ -174,9 +174,9 @@ class KafkaClient(Client):
     def delete(self, name):
         self._change(lambda admin: admin.delete_topics([name]))
 
-    def read_in_group(self, name, group, count):
-        found = []
-        with _refusals(), self._consumer(group, **{"auto.offset.reset": "earliest"}) as member:
+    def read_in_group(self, name, group, count, protocol):
+        found, options = [], {"auto.offset.reset": "earliest", "group.protocol": protocol}
+        with _refusals(), self._consumer(group, **options) as member:
             member.subscribe([name])
             # Partitions from which it reads nothing get an offset too, so that they count as lag.
             offsets = self._ask(lambda admin: _offsets(admin, name, "earliest"))
