@@ -29,7 +29,8 @@ MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
 RECORD_MIN_BYTES = 7
-STEP_RECORDS = 2_000  # a few milliseconds of parsing
+STEP_RECORDS = 500  # about a millisecond of work
+HELD_RECORDS = 100_000  # the records of a larger batch are parsed again rather than held in memory
 
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 
@@ -235,6 +236,8 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     byte = data[at]
     if byte < 0x80:
         return (byte >> 1) ^ -(byte & 1), at + 1
+    if (second := data[at + 1]) < 0x80:
+        return (byte >> 1 & 0x3F | second << 6) ^ -(byte & 1), at + 2
     value, shift = byte & 0x7F, 7
     while byte >= 0x80:
         if shift > 63:
@@ -255,9 +258,8 @@ class KeyedRecord(Struct, gc=False):
     offset_delta: int
     key: bytes | None
     is_tombstone: bool
-    time_delta_ms: int
-    begin: int
-    end: int
+    begin: int = 0
+    end: int = 0
 
 
 class OpenBatch:
@@ -269,6 +271,7 @@ class OpenBatch:
 
     def __init__(self, batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> None:
         self.head, self._plain = _opened(batch, max_bytes)
+        self._held: list[list[KeyedRecord]] | None = None
         self._kept = bytearray()
         self._kept_count = self._last_delta = 0
         self._newest_delta_ms = -(1 << 63)
@@ -281,16 +284,23 @@ class OpenBatch:
         Raises:
             Corrupt: A record is damaged, or the offset deltas do not fit the header.
         """
-        if self.head.count > STEP_RECORDS:
-            yield from ([] for _ in self._parse())
-        yield from self._parse()
+        if self._held is None:
+            held = []
+            for records in self._parse():
+                if self.head.count <= HELD_RECORDS:
+                    held.append(records)
+                if self.head.count > STEP_RECORDS:
+                    yield []
+            self._held = held
+        yield from self._held or self._parse()
 
     def keep(self, record: KeyedRecord) -> None:
         """Add a record to the copy. Call it in the order of the records."""
         self._kept += self._plain[record.begin : record.end]
         self._kept_count += 1
         self._last_delta = record.offset_delta
-        self._newest_delta_ms = max(self._newest_delta_ms, record.time_delta_ms)
+        delta_ms, _ = _varint(self._plain, _varint(self._plain, record.begin)[1] + 1)
+        self._newest_delta_ms = max(self._newest_delta_ms, delta_ms)
 
     def rebuilt(self) -> bytes:
         """Return a batch of the kept records, of which there must be one.
@@ -318,36 +328,51 @@ class OpenBatch:
         return start + covered
 
     def _parse(self) -> Iterator[list[KeyedRecord]]:
-        at, last = 0, -1
+        at, last, span = 0, -1, self.head.span
         for first in range(0, self.head.count, STEP_RECORDS):
-            records = []
-            for _ in range(min(STEP_RECORDS, self.head.count - first)):
-                try:
-                    record = _read_keyed(self._plain, at)
-                except IndexError:
-                    raise Corrupt("a record that ends behind its batch") from None
+            try:
+                records = _read_keyed(self._plain, at, min(STEP_RECORDS, self.head.count - first))
+            except IndexError:
+                raise Corrupt("a record that ends behind its batch") from None
+            for record in records:
                 # Kafka's consumers number records by their deltas and native ones by counting, so
                 # a batch in which the two disagree has no offsets that compaction could keep.
-                if not last < record.offset_delta < self.head.span:
+                if not last < record.offset_delta < span:
                     raise Corrupt(f"a record with offset delta {record.offset_delta} after {last}")
-                at, last = record.end, record.offset_delta
-                records.append(record)
+                last = record.offset_delta
+            at = records[-1].end
             yield records
 
 
-def _read_keyed(data: bytes, begin: int) -> KeyedRecord:
-    size, at = _varint(data, begin)
-    end = at + size
-    delta_ms, at = _varint(data, at + 1)
-    delta, at = _varint(data, at)
-    key, at = _field(data, at)
-    value_size, at = _varint(data, at)
-    count, at = _varint(data, at + value_size if value_size > 0 else at)
+def _read_keyed(data: bytes, end: int, count: int) -> list[KeyedRecord]:
+    """Parse records from the index ``end`` on. Raise IndexError if one is damaged."""
+    records = []
+    for _ in range(count):
+        begin = end
+        size, at = _varint(data, begin)
+        end = at + size
+        # The attributes take one byte, and the time delta usually one too.
+        at = at + 2 if data[at + 1] < 0x80 else _varint(data, at + 1)[1]
+        delta, at = _varint(data, at)
+        size, at = _varint(data, at)
+        key = None
+        if size >= 0:
+            key, at = data[at : at + size], at + size
+        size, at = _varint(data, at)
+        if size > 0:
+            at += size
+        at = _skip_headers(data, at) if data[at] else at + 1
+        if not at <= end <= len(data):
+            raise IndexError
+        records.append(KeyedRecord(delta, key, size < 0, begin, end))
+    return records
+
+
+def _skip_headers(data: bytes, at: int) -> int:
+    count, at = _varint(data, at)
     for _ in range(2 * count):
         at = _field(data, at)[1]
-    if not at <= end <= len(data):
-        raise IndexError
-    return KeyedRecord(delta, key, value_size < 0, delta_ms, begin, end)
+    return at
 
 
 # ------------------------------------------------------------------------------------------ pack

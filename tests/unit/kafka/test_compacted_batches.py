@@ -59,6 +59,13 @@ def test_the_remaining_records_are_unchanged(codec):
     assert seen(only(fewer, [4])) == [seen(data)[4]]
 
 
+def test_a_batch_that_is_too_large_to_hold_gives_the_same(monkeypatch):
+    expected = only(theirs(), [2, 9])
+    monkeypatch.setattr(kafka_records, "STEP_RECORDS", 7)
+    monkeypatch.setattr(kafka_records, "HELD_RECORDS", 20)
+    assert only(theirs(), [2, 9]) == expected
+
+
 def test_the_append_time_stays():
     fewer = only(with_append_time(theirs(), 777_000), [2, 9])
     assert [one[1] for one in seen(fewer)] == [777_000] * 2

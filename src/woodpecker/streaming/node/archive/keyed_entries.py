@@ -67,12 +67,7 @@ class NativeEntry:
         for first in range(0, entry.messages, STEP_RECORDS):
             yield [
                 KeyedRecord(
-                    indexes[at],
-                    keys[at] or None,
-                    is_tombstone(entry.payloads[at], properties[at]),
-                    0,
-                    0,
-                    0,
+                    indexes[at], keys[at] or None, is_tombstone(entry.payloads[at], properties[at])
                 )
                 for at in range(first, min(first + STEP_RECORDS, entry.messages))
             ]
