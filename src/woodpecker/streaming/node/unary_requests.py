@@ -43,6 +43,9 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     stable = await stable_position(leader, request.vcid)
     await leader.prove()
     read_bytes, own_bytes = leader.runs.used_bytes.get(request.vcid, (0, 0))
+    # Slices hold nothing but the channel's own messages.
+    sliced = leader.slices.read_bytes[request.vcid]
+    read_bytes, own_bytes = read_bytes + sliced, own_bytes + sliced
     return requests.ReadPoint(
         position=position, read_bytes=read_bytes, own_bytes=own_bytes, stable=stable
     )

@@ -12,6 +12,7 @@ proof of ownership. A replaced leader would otherwise report what its successor 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -105,6 +106,7 @@ class Slices:
 
     Attributes:
         size_bytes: the memory of all streams, which counts against the node's budget.
+        read_bytes: by vcid, the size of the blocks that were read for its consumers.
     """
 
     def __init__(
@@ -116,6 +118,7 @@ class Slices:
         prove: Callable[[], Awaitable[None]],
     ) -> None:
         self.size_bytes = 0
+        self.read_bytes: Counter[int] = Counter()
         self._store = store
         self._fold = fold
         self._runtime = runtime
@@ -239,6 +242,7 @@ class Slices:
             start = of.index_bytes + info.at
             data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
             entries = decode_block(data, info, where=self._store.where(of))
+            self.read_bytes[stream.vcid] += info.raw_bytes
             size_bytes = info.raw_bytes
             size_bytes += MESSAGE_OVERHEAD_BYTES * sum(2 + len(one.payloads) for one in entries)
             stream.block, stream.entries = info, entries
