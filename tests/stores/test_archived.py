@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import tarfile
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from tests.stores.offsets.contents import ports_of
 
 from woodpecker.codec.kafka_records import unpack
 from woodpecker.kafka.ports import Refused
+from woodpecker.server.console import messages as console
+from woodpecker.server.console.asked import Reading
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive import is_archived, needed_from
@@ -52,6 +56,14 @@ async def with_kafka(ports, topic, index):
     return start, at, records, [await partition.find_time(one) for one in times]
 
 
+async def in_the_console(ports, topic, index):
+    backend = SimpleNamespace(
+        runtime=ports.streaming._env.runtime, service=lambda: nullcontext(ports.streaming)
+    )
+    pages = [Reading(name=topic, partition=index, limit=5, start=one) for one in ("", "earliest")]
+    return [(await console.read_messages(backend, page)).messages for page in pages]
+
+
 async def everything(ports, topics):
     found = {}
     for topic in topics:
@@ -59,7 +71,8 @@ async def everything(ports, topics):
             channel = (await ports.streaming.open_channel(topic.name)).partition(index)
             messages = await natively(channel)
             saved = [await natively(channel, one[0].after()) for one in messages[-3:]]
-            found[topic.name, index] = messages, saved, await with_kafka(ports, topic.name, index)
+            others = [await read(ports, topic.name, index) for read in (with_kafka, in_the_console)]
+            found[topic.name, index] = messages, saved, others
     return found
 
 
@@ -82,6 +95,7 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
         archive.extractall(tmp_path)
     settings = replace(standalone.SETTINGS, archive_interval_ms=20, archive_min_age_ms=0)
     monkeypatch.setattr(standalone, "SETTINGS", settings)
+    monkeypatch.setattr(console, "LOOK_FOR_MS", 60_000)
     monkeypatch.setattr(leader_module, "LOOK_AT_LEVEL_MS", 10)
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()
@@ -101,6 +115,8 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
 
         (topic, index), (messages, _, _) = max(before.items(), key=lambda item: len(item[1][0]))
         channel = (await ports.streaming.open_channel(topic)).partition(index)
+        async with channel.subscribe("new") as subscription:
+            assert (await anext(subscription)).position == messages[0][0]
         first = messages[len(messages) // 2][0].seq
         kept = [one for one in messages if one[0].seq >= first]
         assert (await channel.trim(first)).messages == len(messages) - len(kept)
