@@ -89,7 +89,7 @@ def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatc
 
 
 def test_the_first_fetch_looks_up_many_partitions_at_once(monkeypatch):
-    load, under_way, rounds = LedPartitions._record, [], []
+    load, under_way, rounds = LedPartitions.record, [], []
 
     async def counted(*arguments):
         rounds.extend([] if under_way else [1])
@@ -100,7 +100,7 @@ def test_the_first_fetch_looks_up_many_partitions_at_once(monkeypatch):
             under_way.pop()
 
     async def work(_bucket, client, ends):
-        monkeypatch.setattr(LedPartitions, "_record", counted)
+        monkeypatch.setattr(LedPartitions, "record", counted)
         assert [one.high_watermark for one in await fetch(client, ends)] == ends
 
     after_a_restart(work, 64)
