@@ -103,7 +103,7 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
         await ports.partitions._records.change(FEATURES, lambda _: Features(level=2))
         before = await everything(ports, topics)
         assert sum(len(messages) for messages, _, _ in before.values()) > 20
-        assert not any(owner.leader.sequencer.fold.archives for owner in node.owners.values())
+        assert not any(o.leader.sequencer.fold.archives for o in node.owners.values() if o.leader)
 
         # A log with only one channel would not be archived.
         await ports.topics.create("neighbour", 2 * len(node.owners), {})
