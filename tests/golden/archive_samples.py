@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.codec import slices
+from woodpecker.streaming.codec import records, slices
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive_records import (
     ArchiveObject,
@@ -14,6 +14,7 @@ from woodpecker.streaming.core.archive_records import (
     Slice,
 )
 from woodpecker.streaming.core.batch_meta import StreamColumn
+from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 
 ENTRIES = [
     Entry(slices.PLAIN, 5, 2, 2, 10, 100, 9, 1, 7, 200, [b"a" * 100, b"b" * 100], [], [], [], []),
@@ -52,3 +53,18 @@ def decode_slice(data: bytes) -> list[Entry]:
     """The way back."""
     blocks = slices.stored_blocks(memoryview(data), SLICE)
     return [entry for block, stored in blocks for entry in slices.decode_block(stored, block)]
+
+
+CHECKPOINTS = CheckpointsRecord(
+    checkpoints=(CheckpointRef(seq=9, low=4, object="c", digest="d", size=5, term=7, copied=3),),
+    reserve=(CheckpointRef(seq=5, low=4, object="c", digest="d", size=5, term=7, copied=3),),
+    has_archive=True,
+)
+
+
+def encode_checkpoints() -> bytes:
+    return records.encode(CHECKPOINTS, nonce="5" * 32)
+
+
+def decode_checkpoints(data: bytes) -> CheckpointsRecord:
+    return records.decode(data, CheckpointsRecord, where="sample")

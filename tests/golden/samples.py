@@ -379,4 +379,9 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
+    Golden(
+        file="stream-checkpoints.v2.json",
+        make=archive_samples.encode_checkpoints,
+        value=archive_samples.CHECKPOINTS,
+    ),
 ]

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.golden.archive_samples import decode_slice
+from tests.golden.archive_samples import decode_checkpoints, decode_slice
 from tests.golden.journal_sample import read_journal
 from tests.golden.samples import (
     BINARY,
@@ -44,6 +44,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-columns.v1": decode_columns,
     "stream-broadcast-sized.v1": decode_column,
     "stream-checkpoint.v1": decode_checkpoint,
+    "stream-checkpoints.v2.json": decode_checkpoints,
     "stream-slice.v1": decode_slice,
     "stream-set-member.v1": decode_column,
     "stream-remove-member.v1": decode_column,

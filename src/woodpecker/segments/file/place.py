@@ -74,7 +74,7 @@ class BufferDirectory:
         """The data file of a segment, which may have been written on another machine.
 
         Args:
-            is_given_up: a person says that no other machine writes it.
+            is_given_up: a person says that no other machine writes it, and accepts its loss.
         Raises: OSError, NotFound; Unavailable: it is elsewhere, or may be written elsewhere: then this is
             an old copy, whose end is not that of the log.
         """
@@ -84,11 +84,12 @@ class BufferDirectory:
         is_same_machine = place.host == here.host or place.boot == here.boot
         if place.buffer == here.buffer and (is_same_machine or self._has_metadata_beside):
             return path
-        if not path.exists():
+        if not path.exists() and not is_given_up:
             raise Unavailable(
                 f"{path} is not here: it was written on host {place.host}, in buffer directory "
                 f"{place.buffer}; this is host {here.host}, directory {here.buffer}. Connect with the "
-                "buffer directory it was written to, or bring that disk back"
+                "buffer directory it was written to, or bring that disk back. If it is lost for good, "
+                "`woodpecker log recover NAME --accept-loss` gives up the end of the log"
             )
         if segment.end is None and not (
             is_same_machine or self._has_metadata_beside or is_given_up
