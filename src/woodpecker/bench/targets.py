@@ -33,6 +33,7 @@ PARTS = (
     "distant_kafka",
     "archiving",
     "catch_up",
+    "freeing",
     "bill",
     "workers",
 )
