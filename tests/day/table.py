@@ -10,6 +10,7 @@ from tests.day.clients.http import HttpClient
 from tests.day.clients.kafka import KafkaClient
 from tests.day.clients.python import AsyncioClient, BlockingClient
 from tests.day.covering import covering_set, with_every_value
+from tests.day.expiry import Expiring
 from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
@@ -28,7 +29,7 @@ CHOICES = {
         "one_partition": Topic,
         "partitions": partial(Topic, partitions=3),
         "own_log": partial(OwnLog, partitions=2),
-        "retention": partial(Topic, retention_s=86_400),
+        "retention": Expiring,
     },
     "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
     "service": {
