@@ -101,6 +101,8 @@ kill: $(DEV)
 	@$(FAULTS) node-loss
 	@$(FAULTS) streaming
 	@$(FAULTS) members
+	@$(FAULTS) archive
+	@$(FAULTS) archive --mode object
 	@$(FAULTS) fight --store file
 	@$(FAULTS) fight --store object
 	@$(FAULTS) fight --store quorum

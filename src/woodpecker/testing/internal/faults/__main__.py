@@ -10,8 +10,10 @@ import shlex
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
+from woodpecker.testing.internal.faults.archive_kills import archive_kills
 from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
 from woodpecker.testing.internal.faults.cluster_kill import cluster_kill_loop
@@ -85,6 +87,10 @@ async def _run(arguments: argparse.Namespace, directory: Path, seed: int, comman
             metadata = arguments.of
             return await outages(
                 directory, metadata=metadata, times=times, seed=seed, command=command
+            )
+        case "archive":
+            return await archive_kills(
+                directory, kills=arguments.kills, mode=arguments.mode, seed=seed, command=command
             )
         case "exit":
             return await clean_exit(directory, kind=store, times=times, seed=seed, command=command)
@@ -201,26 +207,37 @@ def _parser() -> argparse.ArgumentParser:
     failing = runs.add_parser("outage", parents=[common], help="SeaweedFS or etcd fail under load")
     failing.add_argument("--of", choices=("store", "etcd"), default="store")
     failing.add_argument("--times", type=int, default=22)
-    service = runs.add_parser(
+    _add_service_runs(runs.add_parser, common, kinds)
+    leaving = runs.add_parser("exit", parents=[stored], help="append and return: status 0")
+    leaving.add_argument("--times", type=int, default=200)
+    return parser
+
+
+def _add_service_runs(
+    add_parser: Callable[..., argparse.ArgumentParser],
+    common: argparse.ArgumentParser,
+    kinds: argparse.ArgumentParser,
+) -> None:
+    service = add_parser(
         "streaming", parents=[common, kinds], help="a streaming service loses everything once"
     )
     service.add_argument("--strikes", type=int, default=40)
     service.add_argument("--channels", type=int, default=1000)
     service.add_argument("--loaded", type=int, default=6, help="of these channels are used")
-    crowd = runs.add_parser(
+    crowd = add_parser(
         "kafka", parents=[common], help="kill a service that serves very many clients of Kafka"
     )
     crowd.add_argument("--partitions", type=int, default=10_000)
     crowd.add_argument("--connections", type=int, default=1_000)
-    joining = runs.add_parser(
+    joining = add_parser(
         "members", parents=[common], help="a cluster grows, changes its mode, and loses members"
     )
     joining.add_argument("--kills", type=int, default=30)
     joining.add_argument("--every", type=float, default=20, help="seconds between kills")
     joining.add_argument("--etcd", action="store_true", help="metadata in etcd, not in the bucket")
-    leaving = runs.add_parser("exit", parents=[stored], help="append and return: status 0")
-    leaving.add_argument("--times", type=int, default=200)
-    return parser
+    copying = add_parser("archive", parents=[common], help="kill members that archive")
+    copying.add_argument("--kills", type=int, default=20)
+    copying.add_argument("--mode", choices=("file", "object", "quorum"), default="quorum")
 
 
 if __name__ == "__main__":

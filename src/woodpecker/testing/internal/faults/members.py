@@ -78,7 +78,7 @@ async def members(
         )
         for number in range(1, MEMBERS + 1)
     ]
-    with _environment(server.credentials):
+    with environment(server.credentials):
         try:
             await server.start()
             place = server.url(prefix="wal"), metadata
@@ -225,7 +225,8 @@ async def _shell(report: Report, place: tuple[str, str | None], *words: str) -> 
 
 
 @contextmanager
-def _environment(values: Mapping[str, str]) -> Iterator[None]:
+def environment(values: Mapping[str, str]) -> Iterator[None]:
+    """Set environment variables during the block, for the processes that are started in it."""
     before = {name: os.environ.get(name) for name in values}
     os.environ.update(values)
     try:
