@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.testing.internal.stream_model.archive.cases import ARCHIVE
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
@@ -13,4 +14,16 @@ from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
 
-PARTS = (PRODUCE, TICKS, READ, TAIL, CURSORS, GROUPS, CONSUMERS, RECORDS, COMPACTED, TRANSACTIONS)
+PARTS = (
+    PRODUCE,
+    TICKS,
+    READ,
+    TAIL,
+    CURSORS,
+    GROUPS,
+    CONSUMERS,
+    RECORDS,
+    COMPACTED,
+    TRANSACTIONS,
+    ARCHIVE,
+)

@@ -1,0 +1,1 @@
+"""The archive: rounds, merges, compaction and freeing beside a reader and a backup."""
