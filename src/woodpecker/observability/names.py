@@ -62,7 +62,7 @@ class Counter(Name):
         "background_errors",
         "errors",
         ("job",),
-        "failed runs of a background job (seal, retention, gc, sweep); each is tried again",
+        "failed runs of a background job (seal, retention, gc, sweep, archive); each is tried again",
     )
     STREAM_PRODUCE_BATCHES = (
         "stream_produce_batches",
@@ -93,6 +93,18 @@ class Counter(Name):
         "changes",
         ("reason",),
         "pchannels that began (opened) or ended to be served here (released, lost, failed)",
+    )
+    STREAM_ARCHIVE_WRITTEN = (
+        "stream_archive_written_bytes",
+        "bytes",
+        (),
+        "objects written to the archive by copying, merging and compaction",
+    )
+    STREAM_ARCHIVE_FREED = (
+        "stream_archive_freed_bytes",
+        "bytes",
+        (),
+        "objects deleted from the archive",
     )
     STREAM_SIGNALS = (
         "stream_signals",
@@ -178,6 +190,25 @@ class Gauge(Name):
         "entries",
         ("pchannel",),
         "from the subscription that is furthest behind to the tail, looked at every 5 min",
+    )
+    STREAM_ARCHIVE_BYTES = "stream_archive_bytes", "bytes", ("pchannel",), "size of the archive"
+    STREAM_ARCHIVE_DEAD = (
+        "stream_archive_dead_bytes",
+        "bytes",
+        ("pchannel",),
+        "parts of the archive that are no longer needed, but share an object with live data",
+    )
+    STREAM_ARCHIVE_BACKLOG = (
+        "stream_archive_backlog_bytes",
+        "bytes",
+        ("pchannel",),
+        "messages that are not in the archive yet, including those that are too young",
+    )
+    STREAM_ARCHIVE_LAG = (
+        "stream_archive_lag_ms",
+        "ms",
+        ("pchannel",),
+        "how long the oldest messages have been due for the archive",
     )
     STREAM_READERS = (
         "stream_readers",

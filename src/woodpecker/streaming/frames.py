@@ -308,6 +308,9 @@ class PchannelStatus:
     messages_s: int = 0  # written in the last second
     delivered_s: int = 0  # sent to consumers
     ticks_ahead_min: int = 0  # of the node's wall clock; negative: behind it
+    archive_bytes: int = 0  # the objects of its archive
+    archive_backlog_bytes: int = 0  # messages that are not in the archive yet
+    archive_lag_ms: int = 0  # how long the oldest of them have been due
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -47,6 +47,8 @@ class ReadPoint:
     read_bytes: int = 0
     own_bytes: int = 0
     stable: Position | None = None
+    stored_bytes: int = 0  # the size of the messages that the channel keeps
+    archived_bytes: int = 0  # the part of them that is in its archive
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

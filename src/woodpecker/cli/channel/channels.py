@@ -14,7 +14,7 @@ from woodpecker.cli.channel.sizes import print_sizes
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.completion import channel_names
-from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
@@ -171,7 +171,7 @@ def list_channels(
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:
-    """Show a channel: its pchannel, read point and cursors."""
+    """Show a channel: its pchannel, size, read point and cursors."""
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> dict[str, Any]:
@@ -201,6 +201,8 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
             "read_bytes": sum(one.read_bytes for one in (first, *others)),
             "own_bytes": sum(one.own_bytes for one in (first, *others)),
+            "stored_bytes": sum(one.stored_bytes for one in (first, *others)),
+            "archived_bytes": sum(one.archived_bytes for one in (first, *others)),
         }
 
     found = with_admin(session, work)
@@ -223,6 +225,8 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             f"{name}:{at}: number {one['vcid']} on {one['pchannel']}"
             for at, one in enumerate(parts)
         )
+    stored, archived = (bytes_text(found.pop(key)) for key in ("stored_bytes", "archived_bytes"))
+    found["size"] = f"{stored}, of which {archived} in the archive"
     found["reading"] = _reading(found.pop("read_bytes"), found.pop("own_bytes"))
     print_facts(found)
 

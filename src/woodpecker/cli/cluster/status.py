@@ -182,6 +182,7 @@ def _facts(
     unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)
     needs += exposed
+    statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
     members = [
         {
@@ -208,6 +209,8 @@ def _facts(
         "metadata": client.environment.catalog.store.url,
         "promise": survives,
         "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
+        "archive_bytes": sum(one.archive_bytes for one in statuses),
+        "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
         "cost_per_month": None if bill is None else round(bill.total, 2),
         "max_cost_per_month": None if bill is None else bill.limit or None,
         "needs": [
@@ -242,6 +245,11 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines.append(found["promise"])
     if found["unsealed_bytes"]:
         lines.append(f"Not in the store yet: {bytes_text(found['unsealed_bytes'])}.")
+    if found["archive_bytes"]:
+        lines.append(
+            f"The archive holds {bytes_text(found['archive_bytes'])}, and "
+            f"{bytes_text(found['archive_backlog_bytes'])} are still to be copied."
+        )
     if found["cost_per_month"] is not None:
         limit = found["max_cost_per_month"]
         lines.append(

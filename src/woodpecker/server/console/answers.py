@@ -173,6 +173,7 @@ class ChannelDetail(Answer):
     """One channel, with the member that serves it and where its next message will be: in the partition asked for.
 
     ``not_enforced`` maps each Kafka setting of the channel that has no effect to the reason.
+    ``stored_bytes`` is the size of the messages that the partition keeps, and ``archived_bytes`` the part in its archive.
     """
 
     channel: Channel
@@ -181,6 +182,8 @@ class ChannelDetail(Answer):
     bytes_s: float
     lag_ms: int
     not_enforced: dict[str, str]
+    stored_bytes: int
+    archived_bytes: int
 
 
 class Message(msgspec.Struct, kw_only=True, omit_defaults=True):

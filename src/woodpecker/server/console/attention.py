@@ -13,6 +13,7 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
+ARCHIVE_LATE_MIN = 15
 
 
 def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
@@ -21,6 +22,7 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
+    found += _of_archives(state.pchannels)
     found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
     return sorted(found, key=lambda need: need.level != PROBLEM)
@@ -90,6 +92,23 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
             level=PROBLEM,
             text=f"Channels on {names} cannot be used now{f': {why}' if why else ''}.",
             command="woodpecker assignment list",
+        )
+
+
+def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """One notice for the log whose rounds are furthest behind."""
+    lags = [
+        (one.status.archive_lag_ms // 60_000, one.pchannel, one.node)
+        for one in pchannels
+        if one.status
+    ]
+    minutes, pchannel, node = max(lags, default=(0, "", ""))
+    if minutes >= ARCHIVE_LATE_MIN:
+        yield Need(
+            level=NOTICE,
+            text=f"Archiving on {pchannel} is {_span(minutes)} behind, so its log cannot be trimmed. "
+            f"Either producers write faster than {node} can copy, or its log shows an error.",
+            command=f"woodpecker node show {node}",
         )
 
 

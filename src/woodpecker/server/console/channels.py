@@ -10,11 +10,12 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
+from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ListChannels, Locate
+from woodpecker.streaming.requests import GetReadPoint, ListChannels, Locate
 
 
 async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
@@ -40,14 +41,18 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         raise NotFound(f"there is no channel {asked.name!r}")
     async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
-        tail = await channel.read_point()
+        request = GetReadPoint(pchannel=channel.pchannel, vcid=channel.vcid)
+        what = f"read point of channel {asked.name!r}"
+        point = await ask_owner(client.environment, channel.pchannel, request, what)
     state = await backend.cluster()
     owner = next((each for each in state.pchannels if each.pchannel == channel.pchannel), None)
     status = None if owner is None else owner.status
     return answers.ChannelDetail(
         channel=_channel(info),
         member="" if owner is None else owner.node,
-        tail=place_text(tail),
+        tail=place_text(point.position),
+        stored_bytes=point.stored_bytes,
+        archived_bytes=point.archived_bytes,
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
         not_enforced=caveats_of(info),

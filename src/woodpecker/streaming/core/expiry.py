@@ -46,9 +46,9 @@ def limits_of(fold: Fold, vcid: int) -> tuple[int | None, int | None]:
 
 def expiry_of(fold: Fold, vcid: int, now_us: int) -> Expiry:
     """Return what has expired in a channel, without regard to its subscriptions."""
-    age_s, size_bytes = limits_of(fold, vcid)
+    _, size_bytes = limits_of(fold, vcid)
     return Expiry(
-        tick=-1 if age_s is None else now_us - age_s * 1_000_000,
+        tick=_oldest_tick(fold, vcid, now_us),
         seq=0 if size_bytes is None else _oversize_below(fold, vcid, size_bytes),
     )
 
@@ -90,9 +90,17 @@ def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
     Args:
         earliest: the first seq of the log.
     """
-    age_s, _ = limits_of(fold, vcid)
-    since = -1 if age_s is None else now_us - age_s * 1_000_000
+    in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
+    return archived_bytes(fold, vcid, now_us) + size_of(in_log)
+
+
+def archived_bytes(fold: Fold, vcid: int, now_us: int) -> int:
+    """Return the part of ``stored_bytes`` that is in the channel's archive."""
     archive = fold.archives.of(vcid)
-    expired = archive.slices[: archive.at_tick(since)]
-    archived = archive.content_bytes - sum(one.content_bytes for one in expired)
-    return archived + size_of(left(fold.kept.get(vcid, ()), earliest, since))
+    expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]
+    return archive.content_bytes - sum(one.content_bytes for one in expired)
+
+
+def _oldest_tick(fold: Fold, vcid: int, now_us: int) -> int:
+    age_s, _ = limits_of(fold, vcid)
+    return -1 if age_s is None else now_us - age_s * 1_000_000

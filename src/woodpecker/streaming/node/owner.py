@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from woodpecker import Client, Log, LogWriter
@@ -135,7 +135,7 @@ class PchannelOwner:
     def status(self) -> PchannelStatus:
         """The status that is reported to coordinators."""
         now, leader = self.machine, self.leader
-        return PchannelStatus(
+        status = PchannelStatus(
             pchannel=self.name,
             term=now.term or now.wanted,
             state=now.state,
@@ -152,6 +152,15 @@ class PchannelOwner:
             ticks_ahead_min=0
             if leader is None
             else minutes_ahead(leader.sequencer.clock_us, self._context.runtime.now_us()),
+        )
+        if leader is None:
+            return status
+        archive = leader.archive.figures
+        return replace(
+            status,
+            archive_bytes=archive.stored_bytes,
+            archive_backlog_bytes=archive.backlog_bytes,
+            archive_lag_ms=archive.lag_ms,
         )
 
     async def close(self) -> None:

@@ -55,6 +55,9 @@ STATUS = frames.PchannelStatus(
     messages_s=300,
     delivered_s=900,
     ticks_ahead_min=-480,
+    archive_bytes=1 << 40,
+    archive_backlog_bytes=7,
+    archive_lag_ms=8,
 )
 ENTRY = frames.MapEntry(
     pchannel="p0", term=3, node="n1", incarnation="f" * 32, address="h:1", serving=True
@@ -252,7 +255,14 @@ _DONE = requests.Done()
 EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (
         requests.GetReadPoint(pchannel="p0", vcid=5),
-        requests.ReadPoint(position=PLACE, read_bytes=9, own_bytes=3, stable=PLACE),
+        requests.ReadPoint(
+            position=PLACE,
+            read_bytes=9,
+            own_bytes=3,
+            stable=PLACE,
+            stored_bytes=8,
+            archived_bytes=5,
+        ),
     ),
     (
         requests.DescribeTransaction(pchannel="p0", producer="b", epoch=1, txn_number=2),

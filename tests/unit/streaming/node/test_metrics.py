@@ -7,9 +7,12 @@ from collections import Counter as Tally
 
 from tests.unit.streaming.node.kit import VCID, a_cluster, consume, produce
 
+from woodpecker.errors import Unavailable
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter, Gauge, Histogram
+from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming import requests
+from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -90,3 +93,55 @@ async def test_everything_is_counted_and_nothing_is_left() -> None:
     assert counts[Counter.STREAM_SIGNALS, "no"] > 0
     assert seen.observed[Histogram.STREAM_OPEN] == 1
     assert set(seen.gauges.values()) == {0}, {k: v for k, v in seen.gauges.items() if v}
+
+
+@on_virtual_time
+async def test_the_archive_shows_its_backlog_its_size_and_what_it_frees() -> None:
+    async with a_cluster() as cluster:
+        cluster.observer = seen = Collector()
+        member = await cluster.node("n1")
+        await cluster.assign(member)
+        await cluster.create(member)
+        await cluster.create(member, VCID + 1)
+        await (await produce(cluster, member, "a")).put(b"x" * 1000)
+
+        async def sizes() -> tuple[int, ...]:
+            point = await member.endpoint.call(requests.GetReadPoint(pchannel="p0", vcid=VCID))
+            status = member.node.owners["p0"].status
+            assert status.archive_bytes == seen.gauges[Gauge.STREAM_ARCHIVE_BYTES, "p0"]
+            assert status.archive_backlog_bytes == seen.gauges[Gauge.STREAM_ARCHIVE_BACKLOG, "p0"]
+            return point.stored_bytes, point.archived_bytes, status.archive_backlog_bytes
+
+        write = member.leader.archive.write
+
+        async def refuse(_: object) -> None:
+            raise Unavailable("the bucket is full")
+
+        member.leader.archive.write = refuse
+        await asyncio.sleep(1200)
+        assert await sizes() == (1000, 0, 1000)
+        assert seen.counts[Counter.BACKGROUND_ERRORS, "archive"] > 0
+        info = requests.PchannelInfo(
+            pchannel="p0",
+            log="",
+            term=1,
+            state="assigned",
+            node="n1",
+            status=member.node.owners["p0"].status,
+        )
+        state = requests.ClusterState(
+            coordinator="", epoch=1, features=3, nodes=[], pchannels=[info]
+        )
+        assert [need.text[:26] for need in needs_of(state, [])] == ["Archiving on p0 is 18 min "]
+
+        member.leader.archive.write = write
+        await asyncio.sleep(70)
+        assert await sizes() == (1000, 1000, 0)
+        assert seen.gauges[Gauge.STREAM_ARCHIVE_LAG, "p0"] == 0
+        (stored,) = await cluster.log.objects.list("archive/")
+        assert seen.gauges[Gauge.STREAM_ARCHIVE_BYTES, "p0"] == stored.size
+        member.leader.sequencer.write_control(Delete(), vcid=VCID)
+        await asyncio.sleep(300)
+        assert seen.gauges[Gauge.STREAM_ARCHIVE_BYTES, "p0"] == 0
+        assert seen.counts[(Counter.STREAM_ARCHIVE_WRITTEN,)] == stored.size
+        assert seen.counts[(Counter.STREAM_ARCHIVE_FREED,)] == stored.size

@@ -81,6 +81,10 @@ export function ChannelPage({ name, part = "" }) {
         ["partitions", found.channel.partitions > 1 && found.channel.partitions],
         ["next seq", found.channel.partitions === 1 && found.tail],
         ["messages are kept", kept(found.channel)],
+        [
+          found.channel.partitions > 1 ? "size of partition 0" : "size",
+          `${bytes(found.stored_bytes)}, of which ${bytes(found.archived_bytes)} in the archive`,
+        ],
         ["log", html`<a href=${`#/logs/stream.${found.channel.pchannel}`}>${found.channel.pchannel}</a>`],
         ["its log takes", `${bytes(found.bytes_s)}/s, ${milliseconds(found.lag_ms)} behind`],
         ...Object.entries(found.channel.attributes).map(([key, value]) => [

@@ -10,13 +10,14 @@ from collections.abc import Awaitable, Callable
 
 from woodpecker.codec.compression import code_of
 from woodpecker.errors import WoodpeckerError
+from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.merging import round_interval_ms
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.archive.compactor import Compactor
 from woodpecker.streaming.node.archive.merging import Merger
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import Pace, Share
 from woodpecker.streaming.node.archive.rounds import Goal, Round
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -34,9 +35,10 @@ class Archiver:
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
         self._starts = Starts(leader)
-        self._copy_pace = self._new_pace()
-        self._merger = Merger(leader, self._new_pace())
-        self._compactor = Compactor(leader, self._new_pace())
+        budget = leader.context.archive_budget
+        self._copy_pace = self._new_pace(budget.copying_share)
+        self._merger = Merger(leader, self._new_pace(budget.tidying_share))
+        self._compactor = Compactor(leader, self._new_pace(budget.tidying_share))
         self._young: deque[tuple[float, Goal]] = deque()  # each with the time it is old enough
         self._noted_ms = float("-inf")  # when the newest goal was noted
         self._goal: Goal | None = None
@@ -78,8 +80,10 @@ class Archiver:
         until_ms = runtime.monotonic_ms() + leader.settings.archive_interval_ms
         while self._goal is not None and runtime.monotonic_ms() < until_ms:
             async with leader.context.archive_budget.copying:
-                if not await Round(leader, self._starts, self._copy_pace, self._goal).run():
-                    self._goal = None
+                reached = await Round(leader, self._starts, self._copy_pace, self._goal).run()
+            leader.archive.figures.copied(reached)
+            if reached >= self._goal.seq:
+                self._goal = None
 
     def _advance_goal(self) -> None:
         """Note the end of the log, and make the newest note that is old enough the goal."""
@@ -93,6 +97,7 @@ class Archiver:
             self._young.append((now_ms + settings.archive_min_age_ms, Goal.of(fold)))
         while self._young and self._young[0][0] <= now_ms + slack_ms:
             self._goal = self._young.popleft()[1]
+            self._leader.archive.figures.became_due(self._goal.seq)
 
     async def _attempt(self, what: str, step: Callable[[], Awaitable[None]]) -> None:
         """Run one step. If it fails, log that, and leave it to the next interval."""
@@ -105,11 +110,16 @@ class Archiver:
                 name = self._leader.name
                 _log.warning("%s: %s failed and will be retried: %s", name, what, error)
             self._said[what] = reason
+            self._leader.counts.add(Counter.BACKGROUND_ERRORS, job="archive")
         else:
             self._said.pop(what, None)
 
-    def _new_pace(self) -> Pace:
+    def _new_pace(self, share: Share) -> Pace:
         leader = self._leader
         return Pace(
-            leader.runtime, leader.context.archive_budget, lambda: leader.counts.messages_s > 0
+            leader.runtime,
+            leader.context.archive_budget,
+            share,
+            is_busy=lambda: leader.counts.messages_s > 0,
+            is_late=lambda: leader.archive.figures.lag_ms > leader.settings.archive_interval_ms / 2,
         )

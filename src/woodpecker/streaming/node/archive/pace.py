@@ -4,48 +4,72 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from woodpecker.runtime.runtime import Runtime
 
 ROUNDS_AT_ONCE = 2
-# For each millisecond of work, all archive work of the node rests this long.
-BUSY_REST, IDLE_REST = 3.0, 0.25
-BUSY_FOR_MS = 1_000.0  # after the last sign of a producer
+IDLE_SHARE = 0.8  # of the event loop's time, while no producer is active
+BUSY_FOR_MS = 1_000.0  # after the last sign of a producer, or of a late round
 _LEAST_SLEEP_MS = 1.0
 
 
+@dataclass(slots=True)
+class Share:
+    """The part of the event loop's time that one kind of work gets while producers are active.
+
+    Attributes:
+        when_late: replaces ``usual`` while the rounds of any log are late.
+        free_ms: the time until which all work of this kind rests.
+    """
+
+    usual: float
+    when_late: float
+    free_ms: float = 0.0
+
+
 class ArchiveBudget:
-    """What the leaders of one node share.
+    """What the leaders of one node share. Together they get at most a quarter of a busy loop.
 
     Attributes:
         copying: held during a round, which has an object in memory.
         tidying: held while merging or compacting.
-        free_ms: the time until which archive work rests.
-        busy_ms: the time until which producers count as active.
+        busy_ms, late_ms: the times until which producers count as active, and rounds as late.
     """
 
     def __init__(self) -> None:
         self.copying = asyncio.Semaphore(ROUNDS_AT_ONCE)
         self.tidying = asyncio.Lock()
-        self.free_ms = 0.0
-        self.busy_ms = 0.0
+        # Copying goes first, because the log cannot be trimmed until it is done.
+        self.copying_share = Share(usual=0.1, when_late=0.2)
+        self.tidying_share = Share(usual=0.1, when_late=0.05)
+        self.busy_ms = self.late_ms = 0.0
 
 
 class Pace:
-    """Keeps archive work to a quarter of the event loop's time while producers are active.
+    """Keeps one task to its share of the event loop's time.
 
     Call ``start`` after waiting for a store, and ``rest`` after at most a few milliseconds of work.
 
     Args:
         is_busy: whether producers have written to this log in the last second.
+        is_late: whether this log's rounds have fallen behind.
     """
 
     def __init__(
-        self, runtime: Runtime, budget: ArchiveBudget, is_busy: Callable[[], bool]
+        self,
+        runtime: Runtime,
+        budget: ArchiveBudget,
+        share: Share,
+        *,
+        is_busy: Callable[[], bool],
+        is_late: Callable[[], bool],
     ) -> None:
         self._runtime = runtime
         self._budget = budget
+        self._share = share
         self._is_busy = is_busy
+        self._is_late = is_late
         self._since_ms = runtime.monotonic_ms()
 
     def start(self) -> None:
@@ -54,12 +78,17 @@ class Pace:
 
     async def rest(self) -> None:
         """Let others run, for a time that suits the work since ``start`` or the last rest."""
-        budget, now_ms = self._budget, self._runtime.monotonic_ms()
+        budget, share, now_ms = self._budget, self._share, self._runtime.monotonic_ms()
         if self._is_busy():
             budget.busy_ms = now_ms + BUSY_FOR_MS
-        rest = BUSY_REST if now_ms < budget.busy_ms else IDLE_REST
+        if self._is_late():
+            budget.late_ms = now_ms + BUSY_FOR_MS
+        part = share.when_late if now_ms < budget.late_ms else share.usual
         worked_ms = now_ms - self._since_ms
-        budget.free_ms = max(budget.free_ms, self._since_ms) + worked_ms * (1 + rest)
-        delay_ms = budget.free_ms - now_ms
+        share.free_ms = max(share.free_ms, self._since_ms)
+        share.free_ms += worked_ms / (part if now_ms < budget.busy_ms else IDLE_SHARE)
+        # After a pause of the whole process, the time that passed would count as work.
+        share.free_ms = min(share.free_ms, now_ms + BUSY_FOR_MS)
+        delay_ms = share.free_ms - now_ms
         await self._runtime.sleep_ms(delay_ms if delay_ms >= _LEAST_SLEEP_MS else 0)
         self.start()

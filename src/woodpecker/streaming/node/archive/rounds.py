@@ -93,15 +93,15 @@ class Round:
         self._room_bytes = leader.settings.archive_object_bytes
         self._earliest = 0
 
-    async def run(self) -> bool:
-        """Copy and record, and return whether another round is needed to reach the goal.
+    async def run(self) -> int:
+        """Copy and record, and return the seq that was reached.
 
         Raises: WoodpeckerError: try again later.
         """
         self._starts.forget_holds()
         await self._choose_channels()
         if not self._channels:
-            return False
+            return self._goal.seq
         await self._find_beginnings()
         end = await self._read()
         self._close_channels(end)
@@ -117,7 +117,7 @@ class Round:
                 objects.append(stack.enter_context(self._leader.archive.new_object()))
                 await self._write(objects[-1], vcids)
             self._record(end, objects)
-        return end[0] < self._goal.seq
+        return end[0]
 
     # --- where to begin ---
 

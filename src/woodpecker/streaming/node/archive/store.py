@@ -41,6 +41,7 @@ from woodpecker.streaming.core.archive_records import (
     Replacement,
     Slice,
 )
+from woodpecker.streaming.node.archive.figures import ArchiveFigures
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
 
@@ -106,6 +107,7 @@ class ArchiveStore:
         self.written: list[ArchiveObject] = []
         self.compression = NONE
         self.written_bytes = 0
+        self.figures = ArchiveFigures(sequencer.fold, runtime)
         self._name = log.name
         self._objects = log.objects
         self._sequencer = sequencer

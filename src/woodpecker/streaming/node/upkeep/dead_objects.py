@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.observability.names import Counter
 from woodpecker.streaming.core import archive
 from woodpecker.streaming.core.freeing import may_delete, may_sweep
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -49,7 +50,7 @@ class DeadObjects:
         names = sorted(name for name, (seq, _) in self._dead.items() if may_delete(seq, safe))
         if await delete_unless_held(self._leader.log, names):
             for name in names:
-                del self._dead[name]
+                self._leader.counts.add(Counter.STREAM_ARCHIVE_FREED, self._dead.pop(name)[1])
 
     def _add_named(self) -> None:
         for token, stored in self._leader.sequencer.fold.archive_objects.items():

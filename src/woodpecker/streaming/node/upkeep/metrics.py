@@ -13,6 +13,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.ticks import Ticks
+from woodpecker.streaming.node.archive.figures import ArchiveFigures
 
 _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
 
@@ -32,6 +33,7 @@ class Counts:
         self._pchannel = pchannel
         self._batches = self._bytes = self._repeats = self._delivered = 0
         self._messages = 0
+        self._archived = 0  # the bytes written to the archive that the observer has been told of
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
 
@@ -99,9 +101,23 @@ class Counts:
         for mode, readers in (("tail", tail), ("catchup", catchup)):
             self._observer.gauge(Gauge.STREAM_READERS, readers, pchannel=self._pchannel, mode=mode)
 
+    def show_archive(self, figures: ArchiveFigures | None, written_bytes: int) -> None:
+        """Set the gauges of the archive, to zero if there are no figures."""
+        for name, value in (
+            (Gauge.STREAM_ARCHIVE_BYTES, figures and figures.stored_bytes),
+            (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
+            (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
+            (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
+        ):
+            self._observer.gauge(name, value or 0, pchannel=self._pchannel)
+        if written_bytes > self._archived:
+            self._observer.count(Counter.STREAM_ARCHIVE_WRITTEN, written_bytes - self._archived)
+            self._archived = written_bytes
+
     def hide(self) -> None:
         """Flush the counters and set the gauges to zero when the leader stops."""
         self.tell()
+        self.show_archive(None, 0)
         empty = Fold()
         self.show(
             empty, Ticks(last=0, limit=0, acked=0), RateState(), now_us=0, unsaved_bytes=0,

@@ -159,8 +159,10 @@ class Upkeep:
 
     def _show(self) -> None:
         leader = self._leader
+        leader.archive.figures.count()
         leader.counts.tell()
         if not leader.counts.is_silent:
+            leader.counts.show_archive(leader.archive.figures, leader.archive.written_bytes)
             leader.counts.show(
                 leader.sequencer.fold,
                 leader.sequencer.ticks,
