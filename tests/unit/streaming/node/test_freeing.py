@@ -167,7 +167,8 @@ async def test_an_object_that_a_record_may_still_name_is_not_deleted():
     async with shared_log(sweep_interval_ms=5_000) as (cluster, member, _):
         store = member.leader.archive
         with store.new_object() as new:
-            new.data += b"slices"
+            new.parts.append(b"slices")
+            new.size_bytes = 6
             await store.write(new)
             await asyncio.sleep(SETTLE_S)
             assert len(await objects_of(cluster)) == 1
