@@ -32,6 +32,7 @@ PARTS = (
     "distant",
     "distant_kafka",
     "archiving",
+    "compaction",
     "catch_up",
     "freeing",
     "bill",
