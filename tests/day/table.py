@@ -14,7 +14,7 @@ from tests.day.expiry import Expiring
 from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
-from tests.day.topics import OwnLog, Topic
+from tests.day.topics import Compacted, OwnLog, Topic
 
 # Each value is a class, or another callable that makes its object.
 CHOICES = {
@@ -27,7 +27,7 @@ CHOICES = {
     },
     "topic": {
         "one_partition": Topic,
-        "partitions": partial(Topic, partitions=3),
+        "compacted_partitions": partial(Compacted, partitions=3),
         "own_log": partial(OwnLog, partitions=2),
         "retention": Expiring,
     },

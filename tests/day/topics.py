@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+from tests.day.clients.base import Refused
 from tests.day.feature import Feature
 
 TOPIC = "shop.orders"
@@ -13,6 +15,7 @@ class Topic(Feature):
     """How a topic is created. Each client's ``create`` reads these attributes."""
 
     own_log = False
+    compaction_lag_ms = 0  # the topic is compacted if this is set
 
     def __init__(self, *, partitions=1, retention_s=None):
         super().__init__()
@@ -33,3 +36,17 @@ class OwnLog(Topic):
         super().check(day)
         logs = {part["pchannel"] for part in day.shell.json("channel", "describe", TOPIC)["parts"]}
         assert len(logs - self._shared) == self.partitions
+
+
+class Compacted(Topic):
+    """The day repeats its keys and expects every message, so they stay too young to be compacted."""
+
+    compaction_lag_ms = 86_400_000
+
+    def check(self, day):
+        super().check(day)
+        found = day.shell.json("channel", "describe", TOPIC)
+        assert found["compaction"]["min_lag_ms"] == self.compaction_lag_ms
+        for number in range(self.partitions):
+            with pytest.raises(Refused, match="needs a key"):
+                day.shell.run("produce", f"{TOPIC}:{number}", "-m", "no key")

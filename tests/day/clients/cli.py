@@ -50,6 +50,8 @@ class CliClient(Client):
         options = [f"--partitions={topic.partitions}"]
         options += ["--own-log"] if topic.own_log else []
         options += [f"--retention-age-s={topic.retention_s}"] if topic.retention_s else []
+        if topic.compaction_lag_ms:
+            options += ["--compact", f"--min-compaction-lag-ms={topic.compaction_lag_ms}"]
         self.run("channel", "create", name, *options)
 
     def topics(self):

@@ -130,6 +130,9 @@ class KafkaClient(Client):
     def create(self, name, topic):
         config = {"woodpecker.own.log": "true"} if topic.own_log else {}
         config |= {"retention.ms": str(topic.retention_s * 1000)} if topic.retention_s else {}
+        if topic.compaction_lag_ms:
+            config["cleanup.policy"] = "compact"
+            config["min.compaction.lag.ms"] = str(topic.compaction_lag_ms)
         new = NewTopic(name, topic.partitions, config=config)
         self._change(lambda admin: admin.create_topics([new]))
 

@@ -58,6 +58,8 @@ def _options(topic):
         "partitions": topic.partitions,
         "own_log": topic.own_log,
         "retention_age_s": topic.retention_s,
+        "compact": bool(topic.compaction_lag_ms)
+        and wp.streaming.Compaction(min_lag_ms=topic.compaction_lag_ms),
     }
 
 
