@@ -194,7 +194,8 @@ class MemoryLog:
     async def committed(self, group):
         return dict(self.groups[group].offsets) if group in self.groups else {}
 
-    stable = committed
+    async def stable(self, group):
+        return await self.committed(group)
 
     def log_of(self, group):
         return self

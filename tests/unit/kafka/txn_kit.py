@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import itertools
 import struct
-from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from crc32c import crc32c
@@ -145,10 +144,10 @@ class Cluster:
     def site(self):
         return Site(self, next(self._sites))
 
-    async def start(self, *, without_kafka=()):
+    async def __aenter__(self):
         self.head = await Broker(self, HEAD).start()
-        for name in [f"n{number}" for number in range(LOGS)]:
-            self.brokers[name] = await Broker(self, name).start(has_kafka=name not in without_kafka)
+        for number in range(LOGS):
+            await self.add(f"n{number}")
         for number in range(LOGS):
             await self.leading(f"p{number}")
         await self.ask(requests.SetPolicy(balance=False))
@@ -157,8 +156,12 @@ class Cluster:
         for topic in "ab":
             await self.create(topic, LOG_OF[topic])
         for broker in self.brokers.values():
-            if broker.server is not None:
-                await broker.context.groups._find_homes()
+            await broker.context.groups._find_homes()
+        return self
+
+    async def add(self, name, *, has_kafka=True):
+        self.brokers[name] = await Broker(self, name).start(has_kafka=has_kafka)
+        await self.until(lambda: self.brokers[name].node.is_known)
 
     async def ask(self, request):
         return await self.network.dialer("test").endpoint(HEAD).call(request)
@@ -251,21 +254,15 @@ class Cluster:
         wire.close()
         return Error(found.error_code).name if found.error_code else found.committed_offset
 
-    async def stop(self):
+    async def __aexit__(self, *_):
         for broker in [self.head, *self.brokers.values()]:
             broker.site.disk.is_full = False
             broker.site.disk.let_go()
             await broker.stop()
 
 
-@asynccontextmanager
-async def a_cluster(seed=1, **more):
-    cluster = Cluster(seed)
-    await cluster.start(**more)
-    try:
-        yield cluster
-    finally:
-        await cluster.stop()
+def a_cluster(seed=1):
+    return Cluster(seed)
 
 
 class Producer:

@@ -13,10 +13,13 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 
+from msgspec import structs
+
 from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed, Group
+from woodpecker.streaming.core.txn_records import PendingOffset
 from woodpecker.streaming.core.values import Position
 
 
@@ -43,6 +46,18 @@ def group_within(group: Group, ends: Mapping[int, int]) -> Group:
         return found if found.offset <= end else replace(found, offset=end, leader_epoch=-1)
 
     return replace(group, offsets=tuple((vcid, within(vcid, one)) for vcid, one in group.offsets))
+
+
+def pending_within(
+    pending: Iterable[PendingOffset], ends: Mapping[int, int]
+) -> tuple[PendingOffset, ...]:
+    """The same for offsets that a transaction may still commit [C46]."""
+    return tuple(
+        one
+        if one.offset <= ends.get(one.vcid, one.offset)
+        else structs.replace(one, offset=ends[one.vcid], leader_epoch=-1)
+        for one in pending
+    )
 
 
 def subscription_within(record: CursorRecord, fold: Fold) -> CursorRecord:

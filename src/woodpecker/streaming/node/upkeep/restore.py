@@ -10,6 +10,8 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from msgspec import structs
+
 from woodpecker import Log
 from woodpecker.errors import Corrupt
 from woodpecker.runtime.runtime import Runtime
@@ -24,6 +26,7 @@ from woodpecker.streaming.core.restoring import (
     group_within,
     is_within,
     missing_objects,
+    pending_within,
     subscription_within,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -70,7 +73,7 @@ class Restoring:
                 continue
             await _rewind_subscriptions(log, fold)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
-            if fold.groups:
+            if fold.groups or fold.pending_offsets:
                 with_groups.append(log)
         # Folds can be large, so logs with consumer groups are folded a second time instead of being
         # kept in memory.
@@ -94,8 +97,14 @@ class Restoring:
             )
         await self._choose_checkpoints(log, refs)
         await drop_parts_beyond(log, tail)
-        fold, _ = await self._fold(log)
+        fold, index = await self._fold(log)
         await _rewind_subscriptions(log, fold)
+        # Other logs may know epochs that this one has lost. Without the log's id in its row, each
+        # transactional id gets a new producer id, as it does after a restore [C74].
+        rows = fold.transactional_ids
+        if rows:
+            rows.update({name: structs.replace(row, log_id="") for name, row in rows.items()})
+            await self._save_as_only_checkpoint(log, fold, index)
 
     async def _choose_checkpoints(self, log: Log, named: Sequence[CheckpointRef]) -> None:
         """Keep the newest checkpoints that lie within the restored log.
@@ -142,10 +151,22 @@ class Restoring:
         """
         fold, index = await self._fold(log)
         groups = {name: group_within(group, ends) for name, group in fold.groups.items()}
-        moved = sorted(name for name, group in groups.items() if group != fold.groups[name])
+        pending = {name: pending_within(ones, ends) for name, ones in fold.pending_offsets.items()}
+        moved = {name for name, group in groups.items() if group != fold.groups[name]}
+        moved |= {name for name, ones in pending.items() if ones != fold.pending_offsets[name]}
         if not moved:
             return
         fold.groups.update(groups)
+        fold.pending_offsets.update(pending)
+        await self._save_as_only_checkpoint(log, fold, index)
+        for group in sorted(moved):
+            _log.warning(
+                "group %r had read messages that are newer than the backup; "
+                "it continues at the end of the restored partitions",
+                group,
+            )
+
+    async def _save_as_only_checkpoint(self, log: Log, fold: Fold, index: OffsetIndex) -> None:
         token = self._runtime.token()
         index.cut(fold)
         await index.save(fold, earliest=await log.earliest(), token=token)
@@ -153,12 +174,6 @@ class Restoring:
         await self._keep_only(
             log, [await checkpoints.put_checkpoint(log, self._runtime, fold, name)]
         )
-        for group in moved:
-            _log.warning(
-                "group %r had read messages that are newer than the backup; "
-                "it continues at the end of the restored partitions",
-                group,
-            )
 
 
 async def _check_archive(log: Log, fold: Fold) -> None:
