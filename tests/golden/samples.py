@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.golden import archive_samples, group_samples, journal_sample, stream_samples
+from tests.golden import archive_samples, group_samples, journal_sample, stream_samples, txn_samples
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -338,6 +338,16 @@ BINARY = [
         file="stream-remove-member.v1",
         make=lambda: encode_column(group_samples.REMOVE_MEMBER),
         value=group_samples.REMOVE_MEMBER,
+    ),
+    Golden(
+        file="stream-txn-columns.v1",
+        make=lambda: stream_samples.encode_columns(txn_samples.COLUMNS),
+        value=txn_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-txn-checkpoint.v3",
+        make=lambda: encode_checkpoint(txn_samples.FOLD),
+        value=txn_samples.FOLD,
     ),
     Golden(
         file="stream-policy.v1",

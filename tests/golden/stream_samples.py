@@ -88,9 +88,9 @@ FOLD = Fold(
 )  # fmt: skip
 
 
-def encode_columns() -> bytes:
+def encode_columns(columns: list[StreamColumn] = COLUMNS) -> bytes:
     """Each column behind its length in two bytes."""
-    encoded = map(encode_column, COLUMNS)
+    encoded = map(encode_column, columns)
     return b"".join(len(column).to_bytes(2, "little") + column for column in encoded)
 
 
