@@ -253,6 +253,16 @@ async def test_users_see_what_they_may_read_and_nobody_else_sees_anything(tmp_pa
         service.cleanup()
 
 
+async def test_a_channel_shows_its_policy(service):
+    async with connect([service.address]) as client:
+        await client.create_channel("state", compact=True, retention_bytes=1000)
+        try:
+            found = (await api(service, "/channels/state"))["channel"]
+        finally:
+            await client.delete_channel("state")
+    assert (found["compact"], found["retention_bytes"]) == (True, 1000)
+
+
 async def test_a_channel_shows_the_settings_that_are_not_enforced(service):
     settings = {"kafka.retention.bytes": "1000", "kafka.segment.ms": "1"}
     async with connect([service.address]) as client:

@@ -150,6 +150,15 @@ def consume(channel):
     yield channel.count().messages
 
 
+def compact(client, partitions):
+    client.create_channels(["users"], partitions=partitions, compact=True, retention_bytes=1 << 20)
+    channel = client.alter_channel("users", compact=streaming.Compaction(min_lag_ms=5))
+    yield channel.compaction, channel.retention_bytes
+    with channel.producer() as producer:
+        yield producer.delete("7").index, outcome(lambda: producer.send(b"no key"))
+    yield [(message.key, message.is_tombstone) for message in channel.consume(end="tail")]
+
+
 def scenario(client, partitions):
     client.open().create_channel("orders", partitions=partitions, retention_age_s=60)
     client.alter_channel("orders", attributes={"team": "shop"})
@@ -159,6 +168,7 @@ def scenario(client, partitions):
     yield channel.vcid, channel.pchannel, repr(channel), client.trouble
     yield from produce(channel)
     yield from consume(channel)
+    yield from compact(client, partitions)
     yield [made.name for made in client.create_channels(["x", "y"])]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
     yield client.delete_channel("x"), client.list_channels(), client.close()

@@ -21,7 +21,7 @@ class Policy(Struct, frozen=True, array_like=True):
         compact: only the newest message of each key is kept.
         delete: age and size remove messages. It is false for ``cleanup.policy=compact`` alone.
         retention_bytes: the oldest messages are removed as long as this much remains.
-        version: counts the changes, so that a delayed one cannot undo a later one.
+        version: grows with each change, so that a delayed one cannot undo a later one.
     """
 
     compact: bool = False
