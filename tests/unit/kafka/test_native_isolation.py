@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import io
 
 import pytest
 from tests.unit.kafka.isolation_kit import a_topic, is_waiting, payloads
 from tests.unit.kafka.service_kit import batch
 
+from woodpecker.cli.channel import message_output
+from woodpecker.cli.common.formats import Shape
 from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.streaming import TickSignal, Where
 from woodpecker.testing.virtual import on_virtual_time
@@ -202,3 +205,19 @@ async def test_a_slow_consumer_continues_in_the_archive_which_has_made_the_fold_
             assert await is_waiting(following)
             await txns.commit(1)
             assert (await following).payload == b"open"
+
+
+@on_virtual_time
+async def test_the_consume_command_says_why_it_waits(capsys):
+    async with a_topic() as (service, _, _, txns):
+        await txns.write(1, b"open")
+        request, out = message_output.Request(
+            name="t", start=None, end="tail", follow=False, type=None, key=None, properties=[],
+            shape=Shape.LINES, limit=None,
+        ), io.BytesIO()  # fmt: skip
+        task = asyncio.ensure_future(message_output.copy_out(service.native, request, out))
+        assert await is_waiting(task, 10)
+        assert "woodpecker transaction list" in capsys.readouterr().err
+        await txns.commit(1)
+        await task
+        assert out.getvalue() == b"open\n"

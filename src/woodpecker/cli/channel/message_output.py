@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import BinaryIO
@@ -13,12 +14,16 @@ from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.places import parse_stop
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
+
+PATIENCE_MS = 2_000.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,6 +105,30 @@ async def _reachable(
     return stop, None
 
 
+@asynccontextmanager
+async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterator[None]:
+    """Say so on stderr if the command takes a while and an open transaction holds it back."""
+
+    async def explain() -> None:
+        parts = [channel.partition(number) for number in range(channel.partitions)]
+        await runtime.sleep_ms(PATIENCE_MS)
+        # The consumer itself reports whatever is wrong with the channel.
+        with suppress(WoodpeckerError):
+            ends = [await part.read_point() for part in parts]
+            await runtime.sleep_ms(PATIENCE_MS)
+            for part, end in zip(parts, ends, strict=True):
+                if await part.read_point(stable=True) < end:
+                    advice = "see `woodpecker transaction list`"
+                    warn(f"messages of {part.name} wait for an open Kafka transaction: {advice}")
+                    return
+
+    task = runtime.spawn(explain(), "look for open transactions")
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
+
+
 async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
@@ -110,7 +139,10 @@ async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> 
     stop, below_tick = await _reachable(client, channel, request, end)
     if left == 0:
         return
-    async with channel.consume_batches(start, end=stop, where=request.where or ANYTHING) as batches:
+    async with (
+        _explaining_a_wait(client.environment.runtime, channel),
+        channel.consume_batches(start, end=stop, where=request.where or ANYTHING) as batches,
+    ):
         async for found in batches:
             batch = found if below_tick is None else [one for one in found if one.tick < below_tick]
             batch = batch if left is None else batch[:left]
