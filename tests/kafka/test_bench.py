@@ -38,3 +38,14 @@ async def test_the_keyed_load_runs_with_both_clients_on_both_systems(tmp_path):
         for side in (row["figures"], row["limit"]):
             assert 0 < side["p50_ms"] <= side["p99_ms"]
             assert "backlog_growth" in side
+
+
+async def test_transactions_are_measured_on_a_directory_a_bucket_and_kafka(tmp_path):
+    argv = ("bench", "kafka", "--store", str(tmp_path), "--quick", "--transactions", "--json", "-")
+    process = await asyncio.create_subprocess_exec(
+        *COMMAND, *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE
+    )
+    out, _ = await process.communicate()
+    rows = [row for row in json.loads(out)["rows"] if "commits" in row["name"]]
+    assert len(rows) == 9
+    assert all(row["figures"]["entries_s"] > 0 < row["figures"]["p50_ms"] for row in rows)

@@ -31,6 +31,7 @@ PARTS = (
     "keyed",
     "distant",
     "distant_kafka",
+    "transactions",
     "archiving",
     "compaction",
     "catch_up",
