@@ -43,3 +43,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Producers on {{ $labels.pchannel }} are told to wait"
+      - alert: WoodpeckerTransactionStaysOpen
+        expr: max by (instance, pchannel) (woodpecker_kafka_txn_oldest_ms) > 900000
+        labels: {severity: warning}
+        annotations:
+          summary: "Readers of {{ $labels.pchannel }} wait for a Kafka transaction: woodpecker transaction list"

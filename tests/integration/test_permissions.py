@@ -24,6 +24,7 @@ from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txns
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.errors import Error
@@ -384,6 +385,26 @@ def txn_offset_commit():
     return txns.TxnOffsetCommitRequest(**STRANGER, group_id="billing", topics=[topic])
 
 
+async def open_transaction(service):
+    """Open a transaction of ``TXN_ID``, which hides nothing because it writes nothing."""
+    async with service.kafka("write") as broker:
+        init = records.InitProducerIdRequest(
+            transactional_id=TXN_ID, transaction_timeout_ms=600_000
+        )
+        producer, request = await broker.ask(init), add_partitions(TOPIC)
+        request.v3_and_below_producer_id = producer.producer_id
+        request.v3_and_below_producer_epoch = producer.producer_epoch
+        assert error_codes(await broker.ask(request)) <= {Error.NONE}
+
+
+def in_transaction(attempt):
+    async def prepared(service, user):
+        await open_transaction(service)
+        return await attempt(service, user)
+
+    return prepared
+
+
 async def produce_with_another_id(service):
     request = await produce_request(service)
     request.transactional_id = "other.producer"
@@ -447,6 +468,8 @@ ALL_ACLS = acls_api.DescribeAclsRequest(
 OUTSIDER = {"group_id": CLAIMED, "generation_id": 1, "member_id": "none"}
 NO_MEMBER = {"served_with": Error.UNKNOWN_MEMBER_ID}
 STRANGER = {"transactional_id": TXN_ID, "producer_id": 1, "producer_epoch": 0}
+PARTITION = [txn_admin.ProducersTopic(name=TOPIC, partition_indexes=[0])]
+MARKER = txn_admin.TxnMarker(producer_id=1, producer_epoch=0, topics=PARTITION)
 NO_PRODUCER = {"served_with": Error.INVALID_PRODUCER_ID_MAPPING}
 KAFKA = {
     "ApiVersions": (ANYONE, kafka(session_api.ApiVersionsRequest())),
@@ -480,6 +503,21 @@ KAFKA = {
     # It takes `write` on the id and `read` on the topic, and none of these users has both.
     "TxnOffsetCommit": (NO_USER, kafka(txn_offset_commit())),
     "EndTxn": (WRITE, kafka(txns.EndTxnRequest(**STRANGER, committed=False), **NO_PRODUCER)),
+    "ListTransactions": (
+        WRITE,
+        in_transaction(kafka(txn_admin.ListTransactionsRequest(), shows=TXN_ID)),
+    ),
+    "DescribeTransactions": (
+        WRITE,
+        in_transaction(kafka(txn_admin.DescribeTransactionsRequest(transactional_ids=[TXN_ID]))),
+    ),
+    "DescribeProducers": (READ, kafka(txn_admin.DescribeProducersRequest(topics=PARTITION))),
+    "WriteTxnMarkers": (
+        WRITE,
+        kafka(
+            txn_admin.WriteTxnMarkersRequest(markers=[MARKER]), served_with=Error.INVALID_TXN_STATE
+        ),
+    ),
     "Produce with another id": (NO_USER, kafka(produce_with_another_id)),
     "Metadata": (ANY_GRANT, kafka(topics.MetadataRequest(), shows=TOPIC)),
     "Metadata that creates a topic": (MANAGE, kafka(auto_create)),
@@ -567,6 +605,7 @@ HTTP = {
     ),
     "/groups": (READ, http("/groups", shows="'{}'")),
     "/groups/{name}/reset": (READ, http(f"/groups/{{}}/reset?topic={TOPIC}&to=latest", "POST")),
+    "/transactions": (WRITE, in_transaction(http("/transactions", shows=TXN_ID))),
     "/overview": (OPERATE, http("/overview")),
     "/members": (OPERATE, http("/members")),
     "/members/{name}/drain": (OPERATE, http(f"/members/{NODE}/drain", "POST")),

@@ -79,7 +79,7 @@ def compare(same):
     return run
 
 
-@pytest.mark.parametrize("program", ["Programs", "Tools"])
+@pytest.mark.parametrize("program", ["Programs", "Tools", "TransactionTools"])
 async def test_javas_programs(compare, program):
     """Its client, and the tools of the command line."""
     jars = await kafka_jars(CACHE)

@@ -20,6 +20,7 @@ from woodpecker.cli.channel import (
     groups,
     produce,
     subscriptions,
+    transactions,
     trim,
     verify,
 )
@@ -125,6 +126,7 @@ produce.add_to(app)
 consume.add_to(app)
 subscriptions.add_to(app)
 groups.add_to(app)
+transactions.add_to(app)
 users.add_to(app)
 quotas.add_to(app)
 audit.add_to(app)

@@ -18,6 +18,7 @@ from woodpecker.kafka.api import (
     offsets,
     produce,
     topics,
+    transaction_admin,
     transactions,
     unsupported,
 )
@@ -30,6 +31,7 @@ from woodpecker.kafka.wire import (
     records_api,
     session_api,
     topics_api,
+    transaction_admin_api,
     transactions_api,
 )
 from woodpecker.kafka.wire.apis import REFUSED
@@ -69,6 +71,10 @@ _ANSWERS: dict[type[Any], Answer] = {
     groups_api.DeleteGroupsRequest: group_admin.delete_groups,
     consumer_groups_api.ConsumerHeartbeatRequest: consumer_groups.heartbeat,
     consumer_groups_api.ConsumerDescribeRequest: consumer_groups.describe,
+    transaction_admin_api.ListTransactionsRequest: transaction_admin.list_transactions,
+    transaction_admin_api.DescribeTransactionsRequest: transaction_admin.describe_transactions,
+    transaction_admin_api.DescribeProducersRequest: transaction_admin.describe_producers,
+    transaction_admin_api.WriteTxnMarkersRequest: transaction_admin.write_markers,
     acls_api.DescribeAclsRequest: acls.describe,
     session_api.SaslHandshakeRequest: login.begin,
     session_api.SaslAuthenticateRequest: login.authenticate,

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
+from woodpecker.kafka.ports import Refused
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
@@ -14,6 +16,22 @@ from woodpecker.streaming.core.txn_records import Participant
 
 Guard = Callable[[], None]
 """Is called in the step that writes, and may raise to prevent the write."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerState:
+    """Describes an idempotent producer in one partition.
+
+    Attributes:
+        last_ms: When its last batch arrived.
+        open_offset: The first offset of its open transaction there, or -1.
+    """
+
+    producer: int
+    epoch: int
+    last_sequence: int
+    last_ms: int
+    open_offset: int
 
 
 class Transactions(Protocol):
@@ -53,5 +71,24 @@ class Transactions(Protocol):
     ) -> None:
         """Commit offsets by vcid in the open transaction, if the group is coordinated here."""
 
-    async def rows(self, transactional_id: str | None = None) -> Mapping[str, TransactionalId]:
-        """Return the rows of all logs that are led here, or of the log that coordinates one id."""
+    async def rows(self) -> Mapping[str, TransactionalId]:
+        """Return the rows of all transactional ids that this member coordinates."""
+
+    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | Refused | None]:
+        """Return for each id its row, None if it has none, or why this member cannot tell."""
+
+    async def producers(
+        self, partitions: Sequence[tuple[str, int]]
+    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | Refused]:
+        """Return for each partition its producers, or why this member cannot tell."""
+
+    async def abort_in(
+        self, topic: str, index: int, producer: tuple[int, int], check: Callable[[str], None]
+    ) -> str:
+        """Abort the whole transaction that a producer id and epoch have open in a partition.
+
+        ``check`` gets the transactional id first, and may raise. Return that id.
+
+        Raises:
+            Refused: INVALID_TXN_STATE if none is open, or if it has committed.
+        """

@@ -119,6 +119,12 @@ class Counter(Name):
         ("reason",),
         "transactions aborted: by their producer, or given up by the owner",
     )
+    KAFKA_TXN_ENDED = (
+        "kafka_txn_ended",
+        "transactions",
+        ("outcome",),
+        "Kafka transactions: committed, aborted, timed_out, or fenced by a producer or an operator",
+    )
     STREAM_DELIVERED = "stream_delivered", "messages", (), "messages sent to consumers"
     STREAM_EVICTED_BYTES = (
         "stream_evicted_bytes",
@@ -161,6 +167,12 @@ class Gauge(Name):
         "what producers are told: 0 no limit, 1 slower, 2 nothing now",
     )
     STREAM_TXN_OPEN = "stream_txn_open", "transactions", ("pchannel",), "open transactions"
+    KAFKA_TXN_OLDEST = (
+        "kafka_txn_oldest_ms",
+        "ms",
+        ("pchannel",),
+        "age of the oldest Kafka transaction that is open in a partition or a group",
+    )
     STREAM_TXN_IGNORED = (
         "stream_txn_ignored_verdicts",
         "verdicts",

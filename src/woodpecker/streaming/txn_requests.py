@@ -56,12 +56,16 @@ class TxnFound:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FindTxn(Request[TxnFound]):
-    """Asks the coordinator about a transaction that is still open at a participant [C75]."""
+    """Asks the coordinator about a transaction that is still open at a participant [C75].
+
+    With ``aborts``, the coordinator first aborts it as a timeout would, unless it is decided.
+    """
 
     pchannel: str
     transactional_id: str
     producer: int
     number: int
+    aborts: bool = False
 
 
 TxnRequest = VerifyTxn | WriteTxnMarkers | FindTxn

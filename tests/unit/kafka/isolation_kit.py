@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock, patch
 
 from tests.unit.kafka.service_kit import a_service, batch
 
@@ -53,15 +54,13 @@ async def transactions_in(service, topic="t"):
 @asynccontextmanager
 async def a_topic():
     """Yields a service with the topic "t", a Kafka client, the topic's channel and its transactions."""
-    async with a_service() as service:
-        client = service.connect()
-        await client.create("t")
-        yield (
-            service,
-            client,
-            await service.native.open_channel("t"),
-            await transactions_in(service),
-        )
+    # No coordinator knows these transactions, so the node would abort them as hanging.
+    with patch("woodpecker.streaming.node.txn.service.abort_hanging", AsyncMock()):
+        async with a_service() as service:
+            client = service.connect()
+            await client.create("t")
+            channel = await service.native.open_channel("t")
+            yield service, client, channel, await transactions_in(service)
 
 
 async def payloads(items):

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import MOST_KNOWN, LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.txn_ports import Guard
+from woodpecker.kafka.txn_ports import Guard, ProducerState
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.offsets import SEQUENCES
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn_coordinator import Holder
@@ -20,6 +23,8 @@ from woodpecker.streaming.core.txn_records import Participant
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.node.txn import participant
+from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
+from woodpecker.streaming.node.txn.writing import prove
 
 # An outdated location costs one more write in each transaction (``verify_write``), and nothing else.
 LOCATED_MS = 60_000.0
@@ -100,15 +105,88 @@ class LedTransactions:
             guard()
             await participant.commit_offsets(leader, who, group, offsets, answer)
 
-    async def rows(self, transactional_id: str | None = None) -> Mapping[str, TransactionalId]:
-        """Return the rows of all logs that are led here, or of the log that coordinates one id."""
+    # --- requests of operators ---
+
+    async def rows(self) -> Mapping[str, TransactionalId]:
+        """Return the rows of all transactional ids that this member coordinates."""
+        found: dict[str, TransactionalId] = {}
         with _translated():
-            if transactional_id is not None:
-                return await (await self._transactions.coordinator_of(transactional_id)).rows()
-            found: dict[str, TransactionalId] = {}
             for coordinator in self._transactions.coordinators():
                 found |= await coordinator.rows()
-            return found
+        return found
+
+    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | Refused | None]:
+        """Return the row of each id, with one proof of ownership for each log."""
+        found: dict[str, TransactionalId | Refused | None] = {}
+        rows: dict[TxnCoordinator, Mapping[str, TransactionalId]] = {}
+        for name in ids:
+            try:
+                with _translated():
+                    coordinator = await self._transactions.coordinator_of(name)
+                    if coordinator not in rows:
+                        rows[coordinator] = await coordinator.rows()
+                found[name] = rows[coordinator].get(name)
+            except Refused as error:
+                found[name] = error
+        return found
+
+    async def producers(
+        self, partitions: Sequence[tuple[str, int]]
+    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | Refused]:
+        """Return the producers of each partition, with one pass over the sessions of each log."""
+        found: dict[tuple[str, int], Sequence[ProducerState] | Refused] = {}
+        by_leader: dict[PchannelLeader, dict[int, tuple[str, int]]] = {}
+        for key in partitions:
+            try:
+                leader, vcid = await self._open(*key)
+                by_leader.setdefault(leader, {})[vcid] = key
+            except Refused as error:
+                found[key] = error
+        for leader, keys in by_leader.items():
+            states = _producers_in(leader.sequencer.fold, keys)
+            try:
+                with _translated():
+                    await prove(leader)
+                found |= {key: states[vcid] for vcid, key in keys.items()}
+            except Refused as error:
+                found |= dict.fromkeys(keys.values(), error)
+        return found
+
+    async def abort_in(
+        self, topic: str, index: int, producer: tuple[int, int], check: Callable[[str], None]
+    ) -> str:
+        """Abort the whole transaction that a producer has open in a partition."""
+        leader, vcid = await self._open(topic, index)
+        txn = leader.sequencer.fold.open_txns.of(vcid, producer[0])
+        with _translated():
+            if txn is None or txn.epoch != producer[1]:
+                await prove(leader)
+                text = "that producer has no open transaction in this partition"
+                raise Refused(Error.INVALID_TXN_STATE, text)
+            check(txn.transactional_id)
+            await participant.abort(leader, self._transactions.peers, vcid, txn)
+        return txn.transactional_id
+
+    async def _open(self, topic: str, index: int) -> tuple[PchannelLeader, int]:
+        vcid = (await self._partitions.open(topic, index)).vcid
+        with _translated():
+            return self._partitions.leader_of(topic, index), vcid
+
+
+def _producers_in(fold: Fold, vcids: Iterable[int]) -> dict[int, list[ProducerState]]:
+    found: dict[int, list[ProducerState]] = {vcid: [] for vcid in vcids}
+    for (vcid, producer), session in fold.kafka_sessions.items():
+        if vcid in found:
+            txn = fold.open_txns.of(vcid, producer)
+            state = ProducerState(
+                producer=producer,
+                epoch=session.epoch,
+                last_sequence=(session.results[-1].next_sequence - 1) % SEQUENCES,
+                last_ms=session.last_tick // 1000,
+                open_offset=-1 if txn is None else txn.offset,
+            )
+            found[vcid].append(state)
+    return found
 
 
 @contextmanager

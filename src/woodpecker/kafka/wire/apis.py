@@ -12,6 +12,7 @@ from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import session_api as session
 from woodpecker.kafka.wire import topics_api as topics
+from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS
@@ -184,6 +185,46 @@ _ALL = (
     ),
     Api(47, "OffsetDelete", groups.OffsetDeleteRequest, groups.OffsetDeleteResponse, 0, 0),
     # This is advertised at every level, and refused below its own, for the reason given below.
+    Api(
+        27,
+        "WriteTxnMarkers",
+        txn_admin.WriteTxnMarkersRequest,
+        txn_admin.WriteTxnMarkersResponse,
+        1,
+        1,
+        flexible_from=1,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
+    Api(
+        61,
+        "DescribeProducers",
+        txn_admin.DescribeProducersRequest,
+        txn_admin.DescribeProducersResponse,
+        0,
+        0,
+        flexible_from=0,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
+    Api(
+        65,
+        "DescribeTransactions",
+        txn_admin.DescribeTransactionsRequest,
+        txn_admin.DescribeTransactionsResponse,
+        0,
+        0,
+        flexible_from=0,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
+    Api(
+        66,
+        "ListTransactions",
+        txn_admin.ListTransactionsRequest,
+        txn_admin.ListTransactionsResponse,
+        0,
+        1,
+        flexible_from=0,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
     Api(
         68,
         "ConsumerGroupHeartbeat",

@@ -20,6 +20,7 @@ from woodpecker.server.console import (
     logs,
     messages,
     overview,
+    transactions,
 )
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import VISITOR
@@ -88,6 +89,7 @@ ROUTES = (
     _route("/channels/{name}/subscriptions", channels.list_subscriptions, Right.READ),
     _route("/groups", groups.list_groups, None),
     _route("/groups/{name}/reset", changes.reset_group, None, "POST"),
+    _route("/transactions", transactions.list_transactions, None),
     _route("/logs", logs.list_logs),
     _route("/logs/{name}", logs.describe_log),
     _route("/logs/{name}/entries", logs.read_entries),

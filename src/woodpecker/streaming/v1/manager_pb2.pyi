@@ -211,16 +211,18 @@ class WriteTxnMarkersRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., producer: _Optional[int] = ..., number: _Optional[int] = ..., is_commit: bool = ..., vcids: _Optional[_Iterable[int]] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FindTxnRequest(_message.Message):
-    __slots__ = ("pchannel", "transactional_id", "producer", "number")
+    __slots__ = ("pchannel", "transactional_id", "producer", "number", "aborts")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    ABORTS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     transactional_id: str
     producer: int
     number: int
-    def __init__(self, pchannel: _Optional[str] = ..., transactional_id: _Optional[str] = ..., producer: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
+    aborts: bool
+    def __init__(self, pchannel: _Optional[str] = ..., transactional_id: _Optional[str] = ..., producer: _Optional[int] = ..., number: _Optional[int] = ..., aborts: bool = ...) -> None: ...
 
 class TxnFound(_message.Message):
     __slots__ = ("is_unfinished",)

@@ -370,7 +370,9 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         _DONE,
     ),
     (
-        txn_requests.FindTxn(pchannel="p0", transactional_id="t", producer=7, number=9),
+        txn_requests.FindTxn(
+            pchannel="p0", transactional_id="t", producer=7, number=9, aborts=True
+        ),
         txn_requests.TxnFound(is_unfinished=True),
     ),
     (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),

@@ -7,6 +7,7 @@ import { MessagesPart } from "./messages.js";
 import { Facts, Table, Text, Trouble } from "./parts.js";
 import { SubscriptionsPart } from "./subscriptions.js";
 import { bytes, count, milliseconds, span } from "./text.js";
+import { Transactions } from "./transactions.js";
 
 export const channelLink = (name, part = "") =>
   `#/channels/${encodeURIComponent(name)}${part && `/${part}`}`;
@@ -37,6 +38,7 @@ export const ChannelsPage = () => html`
     ]}
   />
   <${Groups} />
+  <${Transactions} />
 `;
 
 // Of Kafka's consumers; nothing where nobody speaks Kafka.
@@ -97,6 +99,7 @@ export function ChannelPage({ name, part = "" }) {
         ]),
       ]}
     />`}
+    <${Transactions} topic=${name} />
     <nav class="tabs" aria-label="Parts of the channel">
       <a href=${channelLink(name)} aria-current=${part ? null : "page"}>Messages</a>
       <a

@@ -9,13 +9,21 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 
+from woodpecker.observability.names import Counter
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import txn_coordinator as rules
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 from woodpecker.streaming.core.txn_coordinator import Decision, Holder
-from woodpecker.streaming.core.txn_records import IdRecord, Participant, TxnComplete, TxnForget
+from woodpecker.streaming.core.txn_records import (
+    IdRecord,
+    Participant,
+    TxnComplete,
+    TxnDecision,
+    TxnEpoch,
+    TxnForget,
+)
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove, write
@@ -109,12 +117,6 @@ class TxnCoordinator:
 
     # --- requests of operators ---
 
-    @property
-    def unfinished(self) -> Mapping[str, TransactionalId]:
-        """The rows whose transaction is open or lacks markers, without a proof of ownership."""
-        waiting = self._unfinished.items()
-        return {name: self._rows[name] for name, task in waiting if not _has_succeeded(task)}
-
     async def rows(self) -> Mapping[str, TransactionalId]:
         """Return the durable rows of all ids, after a proof of ownership."""
         # A log without space can still be described.
@@ -124,6 +126,13 @@ class TxnCoordinator:
         rows = dict(self._rows)
         await prove(self.leader)
         return rows
+
+    async def abort(self, name: str, producer: int, number: int) -> None:
+        """Do what a timeout does if that transaction is open, and wait a while for its markers."""
+        row = self._rows.get(name)
+        if rules.is_unfinished(row, producer, number):
+            self._write(name, rules.abort_and_fence(name, row))
+            await self._wait_for_markers(name)
 
     def forget_expired(self) -> bool:
         """Forget some of the expired ids, and return whether more may be left."""
@@ -158,9 +167,21 @@ class TxnCoordinator:
     def _write(self, name: str, records: Sequence[IdRecord]) -> None:
         try:
             for record in records:
+                before = self._rows.get(name)
                 write(self.leader, record)
+                self._count_outcome(before, record)
         finally:
             self._track(name)
+
+    def _count_outcome(self, before: TransactionalId | None, record: IdRecord) -> None:
+        if isinstance(record, TxnDecision):
+            outcome = "committed" if record.is_commit else "aborted"
+        elif isinstance(record, TxnEpoch) and before is not None and before.phase is Phase.OPEN:
+            is_overdue = rules.is_overdue(before, self.leader.sequencer.age_clock_us)
+            outcome = "timed_out" if is_overdue else "fenced"
+        else:
+            return
+        self.leader.counts.add(Counter.KAFKA_TXN_ENDED, outcome=outcome)
 
     async def _wait_until_durable(self, row: TransactionalId) -> None:
         if self.leader.sequencer.acked <= row.seq:

@@ -16,7 +16,8 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core import txn_participant as rules
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.tables.participants import OpenTxn
+from woodpecker.streaming.core.txn_coordinator import BAD_STATE, Holder, concurrent
 from woodpecker.streaming.core.txn_participant import Verified
 from woodpecker.streaming.core.txn_records import (
     Participant,
@@ -165,3 +166,29 @@ async def abort_hanging(leader: PchannelLeader, peers: Peers) -> None:
                 )  # fmt: skip
 
     await in_waves(examine, list(suspects), ASKED_AT_ONCE)
+
+
+async def abort(leader: PchannelLeader, peers: Peers, vcid: int, txn: OpenTxn) -> None:
+    """Have the coordinator abort a transaction that is open in a channel, as an operator wishes."""
+    name, producer, number = txn.transactional_id, txn.producer, txn.number
+    try:
+        async with asyncio.timeout(ASK_TIMEOUT_S):
+            home = await peers.home_of(name)
+            find = FindTxn(
+                pchannel=home, transactional_id=name, producer=producer, number=number, aborts=True
+            )
+            # Unless it was hanging, its marker is here by now and this writes nothing [C75].
+            if not (await peers.ask(home, find)).is_unfinished:
+                _mark(leader, vcid, producer, number, is_commit=False)
+    except TimeoutError:
+        text = f"the coordinator of {name!r} does not answer; try again"
+        raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
+    fold = leader.sequencer.fold
+    is_open = fold.open_txns.of(vcid, producer) == txn
+    is_aborted = (vcid, producer, number) in fold.aborted_txns
+    await leader.settled()
+    if is_open:
+        raise Refused(concurrent(Holder(name)))
+    if not is_aborted:
+        text = f"the transaction of {name!r} has ended before it could be aborted"
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text, reason=BAD_STATE))

@@ -76,6 +76,8 @@ class NodeTransactions:
             return Done()
         coordinator, name = self.led(leader), request.transactional_id
         if isinstance(request, FindTxn):
+            if request.aborts:
+                await coordinator.abort(name, request.producer, request.number)
             found = await coordinator.is_unfinished(name, request.producer, request.number)
             return TxnFound(is_unfinished=found)
         who = Holder(name, request.producer, request.epoch)

@@ -1,0 +1,107 @@
+"""``woodpecker transaction list|describe|abort``, which manage Kafka's transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
+from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.core.text import one_line
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.transaction_admin import TransactionAdmin, TransactionFacts
+
+T = TypeVar("T")
+
+ID_MAX_BYTES = 32_767  # the longest string that Kafka's protocol can carry
+
+
+def _checked(transactional_id: str) -> str:
+    try:
+        size = len(transactional_id.encode())
+    except UnicodeEncodeError:
+        size = 0
+    if not 0 < size <= ID_MAX_BYTES:
+        raise typer.BadParameter("give an id as `woodpecker transaction list` shows it")
+    return transactional_id
+
+
+Id = Annotated[
+    str, typer.Argument(metavar="ID", help="the producer's transactional.id", callback=_checked)
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = Group(help="Transactions of Kafka's producers: which are open, and aborting them.")
+    group.command("list")(list_transactions)
+    group.command("describe")(describe)
+    group.command("abort")(abort)
+    app.add_typer(group, name="transaction")
+
+
+def list_transactions(
+    ctx: typer.Context,
+    with_finished: Annotated[
+        bool, typer.Option("--all", help="also the ids whose last transaction is finished")
+    ] = False,
+    kafka: Brokers = None,
+) -> None:
+    """List the unfinished transactions, for which readers of committed messages wait."""
+    session: Session = ctx.obj
+    found = _with_admin(session, kafka, lambda admin: admin.all(with_finished=with_finished))
+    if session.is_json:
+        print_json(found)
+        return
+    rows = [(one.transactional_id, one.state, _age(one), len(one.partitions)) for one in found]
+    print_table(("id", "state", "age", "partitions"), rows)
+
+
+def describe(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> None:
+    """Show a transactional id, its producer and its newest transaction."""
+    session: Session = ctx.obj
+    found = _with_admin(session, kafka, lambda admin: admin.describe(transactional_id))
+    if session.is_json:
+        print_json(found)
+        return
+    print_facts(
+        {
+            "id": one_line(transactional_id),
+            "state": found.state,
+            "producer": f"{found.producer_id}, epoch {found.epoch}",
+            "age": _age(found),
+            "timeout": f"{found.timeout_ms / 1000:g} s",
+            "partitions": "\n".join(found.partitions) or "none",
+        }
+    )
+
+
+def abort(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> None:
+    """Abort an open transaction and fence its producer, as a timeout would."""
+    session: Session = ctx.obj
+    session.writable()
+    is_fenced = _with_admin(session, kafka, lambda admin: admin.abort(transactional_id))
+    shown = one_line(transactional_id)
+    text = (
+        f"the producer of {shown} is fenced, and what it had not committed is aborted"
+        if is_fenced
+        else f"{shown} has no open transaction, so nothing was changed"
+    )
+    session.report({"transactional_id": transactional_id, "fenced": is_fenced}, text)
+
+
+def _with_admin(
+    session: Session, kafka: str | None, work: Callable[[TransactionAdmin], Awaitable[T]]
+) -> T:
+    from woodpecker.kafka.transaction_admin import TransactionAdmin
+
+    return with_kafka_admin(session, kafka, TransactionAdmin, work)
+
+
+def _age(found: TransactionFacts) -> str:
+    return "" if found.seconds is None else f"{found.seconds:.1f} s"

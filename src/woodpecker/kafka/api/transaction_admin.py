@@ -1,0 +1,211 @@
+"""Handles ListTransactions, DescribeTransactions, DescribeProducers and WriteTxnMarkers.
+
+A user sees and aborts the transactions of the transactional ids that they may use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from woodpecker.kafka.api.login import check, note, refusal
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.api.transactions import transactions_for
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.txn_ports import ProducerState, Transactions
+from woodpecker.kafka.wire import transaction_admin_api as wire
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
+
+# The states by phase, and by whether the outcome is a commit.
+_STATES = {
+    Phase.EMPTY: (wire.EMPTY, wire.EMPTY),
+    Phase.OPEN: (wire.ONGOING, wire.ONGOING),
+    Phase.ENDING: (wire.PREPARE_ABORT, wire.PREPARE_COMMIT),
+    Phase.ENDED: (wire.COMPLETE_ABORT, wire.COMPLETE_COMMIT),
+}
+
+
+def _state_of(row: TransactionalId) -> str:
+    return _STATES[row.phase][row.is_commit]
+
+
+def _back_end(context: RequestContext) -> Transactions:
+    if context.transactions is None:
+        raise Refused(Error.UNSUPPORTED_VERSION, "this broker runs no transactions")
+    return context.transactions
+
+
+async def list_transactions(
+    context: RequestContext, request: wire.ListTransactionsRequest
+) -> wire.ListTransactionsResponse:
+    """List the transactional ids that this member coordinates and that pass the filters."""
+    try:
+        rows = await _back_end(context).rows()
+    except Refused as refused:
+        # Clients repeat this request only after this error, and not after NOT_COORDINATOR.
+        error = group_error_of(refused)
+        is_passing = error in (Error.NOT_COORDINATOR, Error.COORDINATOR_NOT_AVAILABLE)
+        error = Error.COORDINATOR_LOAD_IN_PROGRESS if is_passing else error
+        return wire.ListTransactionsResponse(error_code=error)
+    states, producers = set(request.state_filters), set(request.producer_id_filters)
+    begun_us = context.runtime.now_us() - 1000 * request.duration_filter
+    listed = [
+        wire.ListedTransaction(
+            transactional_id=name, producer_id=row.producer, transaction_state=_state_of(row)
+        )
+        for name, row in rows.items()
+        if (not states or _state_of(row) in states)
+        and (not producers or row.producer in producers)
+        and (request.duration_filter < 0 or (row.is_unfinished and row.number < begun_us))
+        and refusal(context, Right.WRITE, name) is None
+    ]
+    unknown = sorted(states.difference(wire.STATES))
+    return wire.ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed)
+
+
+async def describe_transactions(
+    context: RequestContext, request: wire.DescribeTransactionsRequest
+) -> wire.DescribeTransactionsResponse:
+    """Describe each transactional id and its newest transaction."""
+    found: dict[str, TransactionalId | Refused | None] = {}
+    allowed = []
+    for name in dict.fromkeys(request.transactional_ids):
+        try:
+            await transactions_for(context, name)
+        except Refused as refused:
+            found[name] = refused
+        else:
+            allowed.append(name)
+    if allowed:
+        found |= await _back_end(context).find(allowed)
+    return wire.DescribeTransactionsResponse(
+        transaction_states=[_described(context, name, row) for name, row in found.items()]
+    )
+
+
+def _described(
+    context: RequestContext, name: str, row: TransactionalId | Refused | None
+) -> wire.DescribedTransaction:
+    if not isinstance(row, TransactionalId):
+        error = Error.TRANSACTIONAL_ID_NOT_FOUND if row is None else group_error_of(row)
+        return wire.DescribedTransaction(transactional_id=name, error_code=error)
+    topics: dict[str, list[int]] = {}
+    for participant in row.participants:
+        topic, _, index = participant.name.partition(":")
+        if participant.vcid and _sees(context, topic):
+            topics.setdefault(topic, []).append(int(index or 0))
+    return wire.DescribedTransaction(
+        transactional_id=name,
+        transaction_state=_state_of(row),
+        transaction_timeout_ms=row.timeout_ms,
+        transaction_start_time_ms=-1 if row.phase is Phase.EMPTY else row.number // 1000,
+        producer_id=row.producer,
+        producer_epoch=row.epoch,
+        topics=[
+            wire.TransactionTopic(topic=topic, partitions=sorted(set(indexes)))
+            for topic, indexes in sorted(topics.items())
+        ],
+    )
+
+
+def _sees(context: RequestContext, topic: str) -> bool:
+    found = refusal(context, Right.READ, topic)
+    return found is None or found.reason is Error.TOPIC_AUTHORIZATION_FAILED
+
+
+async def describe_producers(
+    context: RequestContext, request: wire.DescribeProducersRequest
+) -> wire.DescribeProducersResponse:
+    """Describe the idempotent and transactional producers of each partition."""
+    found: dict[tuple[str, int], Sequence[ProducerState] | Refused] = {}
+    # A partition that is named twice is described once, so the response stays bounded.
+    asked: dict[str, dict[int, None]] = {}
+    for topic in request.topics:
+        asked.setdefault(topic.name, {}).update(dict.fromkeys(topic.partition_indexes))
+    allowed = []
+    for name, indexes in asked.items():
+        keys = [(name, index) for index in indexes]
+        try:
+            check(context, Right.READ, name)
+            _back_end(context)
+        except Refused as refused:
+            found |= dict.fromkeys(keys, refused)
+        else:
+            allowed += keys
+    if allowed:
+        found |= await _back_end(context).producers(allowed)
+    topics = [
+        wire.ProducersTopicResponse(
+            name=name, partitions=list(map(partial(_producers, found, name), indexes))
+        )
+        for name, indexes in asked.items()
+    ]
+    return wire.DescribeProducersResponse(topics=topics)
+
+
+def _producers(
+    found: Mapping[tuple[str, int], Sequence[ProducerState] | Refused], topic: str, index: int
+) -> wire.ProducersPartitionResponse:
+    states = found[topic, index]
+    if isinstance(states, Refused):
+        return wire.ProducersPartitionResponse(
+            partition_index=index, error_code=states.reason, error_message=states.message
+        )
+    producers = [
+        wire.ActiveProducer(
+            producer_id=one.producer,
+            producer_epoch=one.epoch,
+            last_sequence=one.last_sequence,
+            last_timestamp=one.last_ms,
+            current_txn_start_offset=one.open_offset,
+        )
+        for one in states
+    ]
+    return wire.ProducersPartitionResponse(partition_index=index, active_producers=producers)
+
+
+async def write_markers(
+    context: RequestContext, request: wire.WriteTxnMarkersRequest
+) -> wire.WriteTxnMarkersResponse:
+    """Abort transactions for ``kafka-transactions abort``.
+
+    Kafka would abort only in the named partition, which can tear a transaction apart. Here its
+    coordinator aborts all of it.
+    """
+    markers = []
+    for marker in request.markers:
+        topics = []
+        for topic in marker.topics:
+            partitions = [
+                wire.MarkedPartition(
+                    partition_index=index,
+                    error_code=await _abort(context, marker, topic.name, index),
+                )
+                for index in topic.partition_indexes
+            ]
+            topics.append(wire.MarkedTopic(name=topic.name, partitions=partitions))
+        markers.append(wire.MarkerResult(producer_id=marker.producer_id, topics=topics))
+    return wire.WriteTxnMarkersResponse(markers=markers)
+
+
+async def _abort(context: RequestContext, marker: wire.TxnMarker, topic: str, index: int) -> Error:
+    def guard(transactional_id: str) -> None:
+        if found := refusal(context, Right.WRITE, transactional_id):
+            note(context, "abort transaction", transactional_id, refused=found.message)
+            text = "aborting needs the permission to write to the transactional id"
+            raise Refused(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
+
+    try:
+        check(context, Right.WRITE, topic)
+        if marker.transaction_result:
+            raise Refused(Error.INVALID_REQUEST, "only its producer can commit a transaction")
+        producer = marker.producer_id, marker.producer_epoch
+        name = await _back_end(context).abort_in(topic, index, producer, guard)
+    except Refused as refused:
+        context.warn(topic, refused.reason, refused.message)
+        return refused.reason
+    note(context, "abort transaction", name)
+    return Error.NONE

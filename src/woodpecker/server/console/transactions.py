@@ -1,0 +1,54 @@
+"""Kafka's unfinished transactions, as ``woodpecker transaction list`` shows them."""
+
+from __future__ import annotations
+
+from woodpecker.server.console.answers import Answer
+from woodpecker.server.console.asked import Asked
+from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.brokers import brokers_of
+from woodpecker.server.console.login import visiting_user
+
+SHARED_MS = 2_000.0
+
+
+class Transaction(Answer):
+    """An unfinished transaction. ``state`` is Kafka's name, and a partition is ``TOPIC:NUMBER``."""
+
+    transactional_id: str
+    state: str
+    age_ms: int
+    timeout_ms: int
+    partitions: list[str]
+
+
+class Transactions(Answer):
+    """The unfinished transactions, oldest first."""
+
+    transactions: list[Transaction]
+
+
+async def list_transactions(backend: Backend, _: Asked) -> Transactions:
+    """Kafka's unfinished transactions, of the transactional ids that the user may use"""
+    key = f"transactions of {visiting_user()}"
+    return await backend.shared(key, SHARED_MS, lambda: _look(backend))
+
+
+async def _look(backend: Backend) -> Transactions:
+    brokers = await brokers_of(backend)
+    if brokers is None:
+        return Transactions(transactions=[])
+    from woodpecker.kafka.transaction_admin import TransactionAdmin  # noqa: PLC0415  an extra
+
+    async with TransactionAdmin(brokers.addresses, tls=brokers.tls, logins=brokers.logins) as admin:
+        found = await admin.all()
+    shown = [
+        Transaction(
+            transactional_id=one.transactional_id,
+            state=one.state,
+            age_ms=round(1000 * (one.seconds or 0)),
+            timeout_ms=one.timeout_ms,
+            partitions=list(one.partitions),
+        )
+        for one in found
+    ]
+    return Transactions(transactions=sorted(shown, key=lambda one: -one.age_ms))
