@@ -14,7 +14,8 @@ from tests.day.expiry import Expiring
 from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
-from tests.day.topics import Compacted, OwnLog, Topic
+from tests.day.topics import Compacted, OwnLog
+from tests.day.transactions import WithTransactions
 
 # Each value is a class, or another callable that makes its object.
 CHOICES = {
@@ -26,7 +27,7 @@ CHOICES = {
         "http": HttpClient,
     },
     "topic": {
-        "one_partition": Topic,
+        "one_partition_transactions": WithTransactions,
         "compacted_partitions": partial(Compacted, partitions=3),
         "own_log": partial(OwnLog, partitions=2),
         "retention": Expiring,

@@ -20,18 +20,18 @@ class CliClient(Client):
     def run(self, *words):
         """The output of a command."""
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
-        is_for_groups = "group" in words
+        is_for_kafka = "group" in words or "transaction" in words
         # A user with a key has no access to the store, where the others find the addresses.
         if self.login.key:
             env["WOODPECKER_STREAMING_ADDRESS"] = ",".join(self.addresses("channels"))
-            words += ("--kafka", self.service.alive[0].kafka) if is_for_groups else ()
+            words += ("--kafka", self.service.alive[0].kafka) if is_for_kafka else ()
         else:
             words = (*self.service.location.flags, *words)
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             done = CliRunner().invoke(app, words, env=env)
-            # Other commands wait for a new leader. Those for groups tell the user to try again.
-            if not is_for_groups or done.exit_code != UNAVAILABLE or time.monotonic() > deadline:
+            # Other commands wait for a new leader. Those that speak Kafka's protocol end at once.
+            if not is_for_kafka or done.exit_code != UNAVAILABLE or time.monotonic() > deadline:
                 break
             time.sleep(0.2)
         if done.exit_code in REASONS:
