@@ -86,7 +86,7 @@ class KafkaServer:
         """
         bound = []
         for listener in listeners:
-            make = functools.partial(self._connect, listener.name)
+            make = functools.partial(self.connect, listener.name)
             try:
                 server = await asyncio.get_running_loop().create_server(
                     make, listener.host, listener.port, ssl=self._tls, start_serving=False,
@@ -109,7 +109,8 @@ class KafkaServer:
         for server in self._servers:
             await server.start_serving()
 
-    def _connect(self, listener: str) -> KafkaConnection:
+    def connect(self, listener: str) -> KafkaConnection:
+        """Return the protocol for a new connection, to which the caller attaches a transport."""
         return KafkaConnection(
             self._answer_for, self._runtime, listener, self._connections, self._received,
             lambda: self._context.partitions.borrowed_bytes, self._context.limit_log,

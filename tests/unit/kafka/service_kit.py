@@ -170,7 +170,7 @@ class Service:
         return True
 
     def connect(self, name="test"):
-        return Wire(self.server._connect(""), name)
+        return Wire(self.server.connect(""), name)
 
     async def read(self, topic, index=0):
         """Every record that a consumer gets from the start of the partition."""

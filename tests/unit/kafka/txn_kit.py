@@ -118,7 +118,7 @@ class Broker:
         return leader if leader is not None and leader.refusal is None else None
 
     def connect(self):
-        return Wire(self.server._connect(""), "test")
+        return Wire(self.server.connect(""), "test")
 
     async def stop(self):
         if self.server is not None:

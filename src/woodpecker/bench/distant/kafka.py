@@ -167,7 +167,7 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
         server = KafkaServer(runtime)
         stack.push_async_callback(server.close)
         await server.serve(context)
-        producer = Producer(server._connect(""))  # noqa: SLF001  the model has no sockets
+        producer = Producer(server.connect(""))
         yield ModelService(producer, context, client)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import ssl
 from collections.abc import Mapping, Sequence
@@ -14,14 +13,8 @@ from prometheus_client.registry import Collector
 
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.backend.lookup import LedPartitions
-from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.backend.transactions import LedTransactions
-from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
-from woodpecker.kafka.session import Session
 from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
 from woodpecker.rpc.tls import lasting_context, server_context
 from woodpecker.server.console.origin_check import is_loopback
@@ -142,31 +135,11 @@ class KafkaRole:
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()
         parts.push_async_callback(brokers.close)
-        ask = functools.partial(ask_home, env)
-        groups = LedGroups(member.node, records, env.routing.owner, ask)
-        groups.start()
-        parts.push_async_callback(groups.close)
-        coordinator = Coordinator(runtime, groups)
-        coordinator.start()
-        parts.push_async_callback(coordinator.close)
+        context = start_backend(parts, member, env, records, brokers)
         level = KnownLevel(records, runtime)
         await process.patiently(level.load)
-        partitions = LedPartitions(member.node, records)
         await server.serve(
-            RequestContext(
-                session=Session(listener="", host=""),
-                runtime=runtime,
-                topics=ChannelTopics(env),
-                partitions=partitions,
-                transactions=LedTransactions(member.node, partitions),
-                groups=groups,
-                coordinator=coordinator,
-                brokers=brokers,
-                authorizer=member.authorizer,
-                quotas=member.node.quotas,
-                auto_create=settings.auto_create,
-                feature_level=level.get,
-            )
+            replace(context, auto_create=settings.auto_create, feature_level=level.get)
         )
         self._log_start(is_open=member.authorizer.is_open)
 

@@ -1,0 +1,52 @@
+"""Puts together the back end that the request handlers of one member work with."""
+
+from __future__ import annotations
+
+import functools
+from contextlib import AsyncExitStack
+
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.context import Brokers, RequestContext
+from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.session import Session
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.member import Member
+from woodpecker.streaming.metadata.store import StreamRecords
+
+
+def start_backend(
+    parts: AsyncExitStack,
+    member: Member,
+    env: Environment,
+    records: StreamRecords,
+    brokers: Brokers,
+) -> RequestContext:
+    """Start the group coordinator of a member that is a node, and stop it with ``parts``.
+
+    Args:
+        env: that of a streaming client, through which the member reaches the others.
+    """
+    node = member.node
+    assert node is not None
+    groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
+    groups.start()
+    parts.push_async_callback(groups.close)
+    coordinator = Coordinator(node.runtime, groups)
+    coordinator.start()
+    parts.push_async_callback(coordinator.close)
+    partitions = LedPartitions(node, records)
+    return RequestContext(
+        session=Session(listener="", host=""),
+        runtime=node.runtime,
+        topics=ChannelTopics(env),
+        partitions=partitions,
+        transactions=LedTransactions(node, partitions),
+        groups=groups,
+        coordinator=coordinator,
+        brokers=brokers,
+        authorizer=member.authorizer,
+        quotas=node.quotas,
+    )
