@@ -12,6 +12,7 @@ from woodpecker.testing.internal.model.manifest.cases import MUTANTS as OF_MANIF
 from woodpecker.testing.internal.model.object.cases import MUTANTS as OF_OBJECTS
 from woodpecker.testing.internal.model.quorum.cases import MUTANTS as OF_QUORUMS
 from woodpecker.testing.sim.mutants import all_mutants
+from woodpecker.testing.sim.plan import KINDS
 
 FOUND_BY_SEED = {
     "ack_out_of_order": 230,
@@ -70,7 +71,7 @@ def test_a_planted_bug_is_found(name: str, record_property) -> None:
 
 
 def test_each_is_found_by_somebody() -> None:
-    of_logs = {name for name, mutant in all_mutants().items() if mutant.kind != "stream"}
+    of_logs = {name for name, mutant in all_mutants().items() if mutant.kind in KINDS}
     assert {*FOUND_BY_SEED, *BY_MODEL_ONLY} == of_logs
     models = {mutant.name for mutant in (*OF_OBJECTS, *OF_QUORUMS, *OF_MANIFESTS)}
     assert set(BY_MODEL_ONLY.values()) <= models

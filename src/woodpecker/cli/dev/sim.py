@@ -23,7 +23,8 @@ def run(
     kind: Annotated[
         str,
         typer.Option(
-            metavar="any|object|quorum|stream", help="of segments; stream: a streaming service"
+            metavar="any|object|quorum|stream|kafka",
+            help="logs with this kind of segments, a streaming service, or Kafka applications on it",
         ),
     ] = "any",
     mutant: Annotated[str, typer.Option(metavar="NAME", help="plant this bug")] = "",
@@ -37,8 +38,9 @@ def run(
     from woodpecker.testing.sim.mutants import all_mutants, planted
     from woodpecker.testing.sim.run import run_seed
 
-    if kind not in ("any", *plan.KINDS, plan.STREAM):
-        raise InvalidRequest(f"--kind {kind!r}: any, {', '.join((*plan.KINDS, plan.STREAM))}")
+    kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA)
+    if kind not in kinds:
+        raise InvalidRequest(f"--kind {kind!r}: {', '.join(kinds)}")
     if mutant and mutant not in all_mutants():
         raise InvalidRequest(f"--mutant {mutant!r}: see 'woodpecker sim mutants'")
     campaign.prepare_process()

@@ -13,9 +13,10 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
+from woodpecker.testing.internal.kafka_sim.plan import STRIKES as KAFKA_STRIKES
 from woodpecker.testing.internal.stream_sim.plan import STRIKES as STREAM_STRIKES
 from woodpecker.testing.sim.mutants import planted
-from woodpecker.testing.sim.plan import NODE_STRIKES, STREAM
+from woodpecker.testing.sim.plan import KAFKA, NODE_STRIKES, STREAM
 from woodpecker.testing.sim.run import Result, run_seed
 from woodpecker.testing.sim.weather import Fault
 
@@ -69,6 +70,24 @@ STREAM_ACTIONS = (  # the same, of a streaming service
     "subscriber ended: fenced",
 )
 
+KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
+    "takeovers",
+    "trims",
+    "Kafka transaction committed",
+    "Kafka transaction aborted",
+    "native transaction committed",
+    "transactional producer fenced",
+    "request given up and delayed",
+    "gap passed by a marker",
+    "compacted batch read",
+    "start raised by size",
+    "native reader out of range",
+    "FetchRequest: OFFSET_OUT_OF_RANGE",
+    "records deleted",
+    "topic deleted",
+    "feature level raised",
+)
+
 
 @dataclass(slots=True, kw_only=True)
 class Campaign:
@@ -105,6 +124,8 @@ class Campaign:
         actions: Sequence[str] = ACTIONS
         if self.kind == STREAM:
             faults, actions = STREAM_STRIKES, STREAM_ACTIONS
+        elif self.kind == KAFKA:
+            faults, actions = KAFKA_STRIKES, KAFKA_ACTIONS
         elif self.kind == "object":
             faults = [fault for fault in faults if fault not in NODE_STRIKES]
         missing = [fault for fault in faults if not self.injected[fault]]

@@ -26,7 +26,12 @@ class Mutant:
 
 
 MUTANTS: dict[str, Mutant] = {}
-HOMES = ("sim.object_mutants", "sim.quorum_mutants", "stream_sim.mutants")
+HOMES = (
+    "sim.object_mutants",
+    "sim.quorum_mutants",
+    "internal.stream_sim.mutants",
+    "internal.kafka_sim.mutants",
+)
 
 
 def all_mutants() -> dict[str, Mutant]:

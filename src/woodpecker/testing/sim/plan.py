@@ -35,7 +35,8 @@ NODE_STRIKES = tuple(
     fault for fault in Fault if fault.name.startswith(("NODE", "DISK", "NET_", "DRAINED"))
 )
 KINDS = ("object", "quorum")
-STREAM = "stream"  # a streaming service: testing/stream_sim
+STREAM = "stream"  # a streaming service: testing/internal/stream_sim
+KAFKA = "kafka"  # Kafka applications on it, with the archive: testing/internal/kafka_sim
 
 
 @dataclass(slots=True, kw_only=True)

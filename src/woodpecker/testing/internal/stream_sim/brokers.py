@@ -1,40 +1,72 @@
-"""What a node offers to programs that speak Kafka; the wire is left out."""
+"""The Kafka server of a simulated node."""
 
 from __future__ import annotations
 
-import functools
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, replace
 
 from woodpecker import Client
-from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.backend.lookup import LedPartitions
-from woodpecker.kafka.backend.topics import ask_home
+from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.context import BrokerAddress, RequestContext
+from woodpecker.kafka.ports import Groups, Partitions
+from woodpecker.kafka.server import KafkaServer
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.member import Member
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.service import StreamingNode
+
+AGAIN_MS = 300
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Side:
-    """What the broker of one node works with."""
+    """One node's broker. Clients either call its ports, or connect to its server."""
 
-    partitions: LedPartitions
-    groups: LedGroups
+    member: Member
+    server: KafkaServer
+    partitions: Partitions
+    groups: Groups
+
+
+class SlotBrokers:
+    """Lists the slot ``n1`` as broker 1, whether it is alive or not."""
+
+    cluster_id = "simulated"
+
+    def __init__(self, count: int) -> None:
+        self._all = [BrokerAddress(number=n, node=f"n{n}", host="", port=0) for n in range(count)]
+
+    async def all(self, listener: str) -> Sequence[BrokerAddress]:
+        """Return every slot."""
+        return self._all
+
+    async def answers(self, node: str) -> bool:
+        """Leave it to the client to find out."""
+        return True
 
 
 @asynccontextmanager
 async def broker(
-    store: Client, node: StreamingNode, client: StreamingClient
+    store: Client, member: Member, client: StreamingClient, brokers: int
 ) -> AsyncIterator[Side]:
-    """The node answers programs that speak Kafka. ``client``: on its machine."""
-    records = StreamRecords(store.environment.catalog.store, node.runtime)
-    async with client:
-        env = client._env  # noqa: SLF001  as the broker has it
-        groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
-        groups.start()
+    """Serve Kafka's clients on a member. ``client`` must be on the same machine."""
+    runtime = store.environment.runtime
+    records = StreamRecords(store.environment.catalog.store, runtime)
+    level = KnownLevel(records, runtime)
+    while True:
         try:
-            yield Side(partitions=LedPartitions(node, records), groups=groups)
-        finally:
-            await groups.close()
+            await level.load()
+            break
+        except (Unavailable, OutcomeUnknown):
+            await runtime.sleep_ms(AGAIN_MS)
+    async with client, AsyncExitStack() as parts:
+        env = client._env  # noqa: SLF001  as the broker has it
+        context: RequestContext = start_backend(parts, member, env, records, SlotBrokers(brokers))
+        server = KafkaServer(runtime)
+        parts.push_async_callback(server.close)
+        await server.serve(replace(context, auto_create=False, feature_level=level.get))
+        yield Side(
+            member=member, server=server, partitions=context.partitions, groups=context.groups
+        )

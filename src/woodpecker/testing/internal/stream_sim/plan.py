@@ -122,9 +122,9 @@ def draw(seed: int) -> Plan:
         timeout_s=rng.choice((2.0, 5.0, 60.0)),
         retention_age_s=rng.choice((None, None, 5, 20)),
         net_ms=rng.choice(((0.1, 2.0), (1.0, 20.0), (5.0, 80.0))),
-        settings=_settings(rng),
-        on_objects=_weather(rng, OBJECT_FAULTS, intensity),
-        on_records=_weather(rng, RECORD_FAULTS, intensity),
+        settings=_with_archive(seed, _settings(rng)),
+        on_objects=draw_weather(rng, OBJECT_FAULTS, intensity),
+        on_records=draw_weather(rng, RECORD_FAULTS, intensity),
         kafka_producers=rng.choice((0, 1, 2)),
         kafka_readers=rng.choice((0, 1, 2)),
         guests=rng.choice((0, 1, 2)),
@@ -147,7 +147,32 @@ def _settings(rng: random.Random) -> StreamSettings:
     )
 
 
-def _weather(rng: random.Random, faults: tuple[Fault, ...], intensity: float) -> Weather:
+def _with_archive(seed: int, settings: StreamSettings) -> StreamSettings:
+    """With the default intervals, the archive begins its work only in the longest runs."""
+    rng = random.Random(f"stream archive {seed}")
+    return with_tiny_archive(rng, settings) if rng.random() < 0.5 else settings
+
+
+def with_tiny_archive(rng: random.Random, settings: StreamSettings) -> StreamSettings:
+    """Shrink the archive's sizes and intervals, so that a run of seconds meets all of its work."""
+    return replace(
+        settings,
+        archive_interval_ms=rng.choice((700, 1_500)),
+        archive_min_age_ms=rng.choice((0, 0, 1_000)),
+        archive_object_bytes=rng.choice((1_000, 10_000)),
+        archive_slice_bytes=rng.choice((300, 3_000)),
+        archive_block_bytes=rng.choice((100, 1_000)),
+        archive_apart_bytes=rng.choice((200, 1 << 20)),
+        archive_dead_age_ms=rng.choice((2_000, 86_400_000)),
+        compaction_max_keys=rng.choice((3, 1_000)),
+        free_interval_ms=1_000,
+        free_patience_ms=rng.choice((1, 1_500)),
+        sweep_interval_ms=8_000,
+    )
+
+
+def draw_weather(rng: random.Random, faults: tuple[Fault, ...], intensity: float) -> Weather:
+    """Draw how often each of these faults befalls a request."""
     rates = {
         fault: intensity * 10 ** rng.uniform(-3.0, -1.6)
         for fault in dict.fromkeys(faults)

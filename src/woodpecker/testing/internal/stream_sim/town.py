@@ -159,13 +159,18 @@ async def serve(town: Town, machine: Machine, slot: str) -> None:
         ends.append(member.node.lost.wait())
     async with AsyncExitStack() as stack:
         if member.node is not None:
-            offered = broker(store, member.node, town.client(machine))
+            offered = broker(store, member, town.client(machine), town.plan.members)
             town.sides[machine.name] = await stack.enter_async_context(offered)
         waits = [asyncio.ensure_future(one) for one in ends]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for one in waits:
             one.cancel()
+        town.sides.pop(machine.name, None)
     town.say(machine.name, "leaves")
+    # An older life that was stopped before it registered may have taken the slot's name.
+    for name in town.sides:
+        if name.partition(".")[0] == slot and not town.machines[name].has_ended:
+            town.newest[slot] = name
     await member.stop()
     await server.close()
     await store.close()

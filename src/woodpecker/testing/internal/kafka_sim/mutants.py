@@ -1,0 +1,60 @@
+"""Bugs planted in transactions and the archive (see ``woodpecker.testing.sim.mutants``)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from woodpecker.kafka import connection_order
+from woodpecker.streaming.core import txn_coordinator
+from woodpecker.streaming.core.txn_records import TxnDecision
+from woodpecker.streaming.node.archive import compaction, copying
+from woodpecker.streaming.node.read import isolation
+from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
+from woodpecker.testing.sim.mutants import Patches, mutant
+from woodpecker.testing.sim.plan import KAFKA
+
+
+@mutant("a producer cannot go back to an older connection", KAFKA)
+def kafka_takes_abandoned_requests() -> Patches:
+    return [(connection_order, "is_abandoned", lambda *_: False)]
+
+
+@mutant("a timeout raises the epoch", KAFKA)
+def kafka_timeout_keeps_the_epoch() -> Patches:
+    def abort(name: str, _: object) -> list[TxnDecision]:
+        return [TxnDecision(transactional_id=name, is_commit=False)]
+
+    return [(txn_coordinator, "abort_and_fence", abort)]
+
+
+@mutant("readers skip aborted batches", KAFKA)
+def kafka_shows_aborted_batches() -> Patches:
+    judge = isolation.visibility_of  # type: ignore[attr-defined]  # the name that its caller uses
+
+    def lenient(seq: int, **facts: Any) -> Any:
+        return judge(seq, **facts | {"is_aborted": False})
+
+    return [(isolation, "visibility_of", lenient)]
+
+
+@mutant("the archive ends before the oldest open transaction", KAFKA)
+def kafka_archive_passes_open_transactions() -> Patches:
+    return [(copying, "copy_limit", lambda leader, _: leader.sequencer.acked)]
+
+
+@mutant("only a later compaction removes a tombstone", KAFKA)
+def kafka_tombstones_go_at_once() -> Patches:
+    return [(compaction, "may_drop_tombstone", lambda *_, **__: True)]
+
+
+@mutant("compaction keeps the newest message of each key", KAFKA)
+def kafka_compaction_keeps_the_oldest() -> Patches:
+    return [(compaction, "is_superseded", lambda offset, newest: offset == newest)]
+
+
+@mutant("a leader deletes the objects that its predecessors left behind", KAFKA)
+def kafka_never_sweeps() -> Patches:
+    async def nothing(_: DeadObjects) -> None:
+        return
+
+    return [(DeadObjects, "sweep", nothing)]

@@ -1,0 +1,93 @@
+"""What one seed draws: the topics, their clients, the archive's sizes and the faults."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, replace
+
+from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.testing.internal.kafka_sim.ledger import Topic
+from woodpecker.testing.internal.stream_sim import plan as stream_plan
+from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault
+
+# The checks compare ages with the true time, so all clocks are right. ``stream_sim`` has wrong ones.
+STRIKES = tuple(one for one in stream_plan.STRIKES if one is not Fault.CLOCK_JUMP)
+KEPT = "kept"
+TRANSACTION_TIMEOUT_MS = 3_000
+COMPACTION_LAG_MS = 2_000
+
+
+@dataclass(slots=True, kw_only=True)
+class KafkaPlan(stream_plan.Plan):
+    """The plan of a service, and of the Kafka applications on it.
+
+    Attributes:
+        topics: the first one keeps everything, and every transaction writes to it.
+        users: a letter for each client, as in ``run.USERS``.
+        late_share: the share of a transactional producer's requests that it gives up.
+        upgrade_s: when the store goes from feature level 2 to 3, or None if it starts at 3.
+        tombstone_ms: ``delete.retention.ms`` of the compacted topics.
+    """
+
+    topics: tuple[Topic, ...] = ()
+    users: str = ""
+    late_share: float = 0.0
+    upgrade_s: float | None = None
+    tombstone_ms: int = 1_000
+
+
+def draw(seed: int) -> KafkaPlan:
+    """Return the plan of a seed."""
+    rng = random.Random(f"kafka plan {seed}")
+    intensity = rng.choice((0.0, 0.2, 0.6, 1.0))
+    is_calm = rng.random() < 0.05
+    writers = "t" * rng.choice((1, 1, 2)) + "k" * rng.choice((0, 1)) + "p" * rng.choice((0, 1))
+    return KafkaPlan(
+        members=rng.choice((2, 2, 3)),
+        combined=True,
+        topics=_topics(rng),
+        users=writers + rng.choice(("g", "r", "gr")) + rng.choice(("", "o")),
+        rivals=rng.random() < 0.2,
+        late_share=rng.choice((0.0, 0.03, 0.15)),
+        upgrade_s=rng.uniform(1, 6) if rng.random() < 0.2 else None,
+        tombstone_ms=rng.choice((500, 3_000, 60_000)),
+        pace_ms=rng.choice((300.0, 1_000.0)),
+        active_s=rng.choice((8.0, 14.0)),
+        strike_s=rng.choice((1.0, 2.5)),
+        strikes=() if is_calm else tuple(one for one in STRIKES if rng.random() < 0.4),
+        interleave=rng.random() < 0.7,
+        timeout_s=rng.choice((2.0, 60.0)),
+        net_ms=rng.choice(((0.1, 2.0), (1.0, 20.0), (5.0, 60.0))),
+        settings=_settings(rng),
+        on_objects=stream_plan.draw_weather(rng, OBJECT_FAULTS, intensity),
+        on_records=stream_plan.draw_weather(rng, RECORD_FAULTS, intensity),
+    )
+
+
+def _topics(rng: random.Random) -> tuple[Topic, ...]:
+    others = (
+        Topic(name="compacted", is_compacted=True),
+        Topic(name="compacted", is_compacted=True),
+        Topic(name="windowed", is_compacted=True, retention_ms=6_000),
+        Topic(name="aged", retention_ms=rng.choice((2_000, 6_000))),
+        Topic(name="sized", retention_bytes=1_500),
+        Topic(name="cut", is_cut=True),
+        Topic(name="doomed", is_doomed=True),
+    )
+    drawn = dict.fromkeys(rng.sample(others, rng.choice((1, 2, 2))))
+    return (Topic(name=KEPT, partitions=rng.choice((1, 2))), *drawn)
+
+
+def _settings(rng: random.Random) -> StreamSettings:
+    settings = replace(
+        DEFAULTS,
+        pchannels=rng.choice((1, 2, 2)),
+        expected_nodes=1,
+        tail_bytes=rng.choice((1_000, 10_000, 1 << 20)),
+        checkpoint_age_ms=rng.choice((1_000, 3_000)),
+        session_ttl_ms=3_000,
+        beat_ms=1_000,
+        append_timeout_ms=5_000,
+        credit_bytes=rng.choice((500, 1 << 20)),
+    )
+    return stream_plan.with_tiny_archive(rng, settings)

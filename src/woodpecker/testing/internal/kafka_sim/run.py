@@ -1,0 +1,82 @@
+"""One seed of Kafka applications on a streaming service: setup, faults, rest and judgement."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.offsets import COUNTING
+from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.testing.internal.kafka_sim.admin import Admin
+from woodpecker.testing.internal.kafka_sim.judge import Judge
+from woodpecker.testing.internal.kafka_sim.ledger import Ledger
+from woodpecker.testing.internal.kafka_sim.plan import KafkaPlan, draw
+from woodpecker.testing.internal.kafka_sim.readers import KafkaReader, NativeReader
+from woodpecker.testing.internal.kafka_sim.user import User
+from woodpecker.testing.internal.kafka_sim.writers import (
+    KafkaWriter,
+    NativeWriter,
+    TransactionalWriter,
+)
+from woodpecker.testing.internal.stream_sim.course import REST_S, Course, run_course
+from woodpecker.testing.internal.stream_sim.operators import OperatorUser
+from woodpecker.testing.internal.stream_sim.town import Town
+from woodpecker.testing.sim.run import Result
+from woodpecker.testing.sim.weather import Weather
+from woodpecker.testing.sim.world import Machine
+
+# By the first letter of a slot. The letter "o" is an operator who moves logs and drains nodes.
+USERS: dict[str, type[User]] = {
+    "a": Admin, "t": TransactionalWriter, "k": KafkaWriter, "p": NativeWriter,
+    "g": KafkaReader, "r": NativeReader,
+}  # fmt: skip
+AMBUSHED = (
+    "create block", "create block", "create object", "create object", "get object",
+    "delete object", "put manifest",
+)  # fmt: skip
+
+
+def run_kafka_seed(seed: int, *, write: Callable[[str], object] | None = None) -> Result:
+    """Run one seed; ``write`` gets the trace, line by line."""
+    plan = draw(seed)
+    return run_course(seed, plan, lambda town: KafkaCourse(town, plan), write)
+
+
+class KafkaCourse(Course):
+    """The course of one run."""
+
+    ambushed = AMBUSHED
+
+    def __init__(self, town: Town, plan: KafkaPlan) -> None:
+        super().__init__(town)
+        self._kafka_plan = plan
+        self._ledger = Ledger(plan.topics)
+
+    async def run(self) -> None:
+        town, plan = self.town, self._kafka_plan
+        if plan.upgrade_s is not None:
+            records = StreamRecords(town.records, town.runtime)
+            await records.put(FEATURES, Features(level=COUNTING), expect=None)
+        for slot in town.addresses:
+            self.start(slot)
+        self.start("a0").is_client = False
+        for number, letter in enumerate(plan.users):
+            self.start(f"{letter}{number}")
+        async with asyncio.timeout(REST_S):
+            await self._ledger.has_topics.wait()
+        await self.suffer()
+        await self.heal()
+        if not await self.rest("o", *USERS):
+            return
+        machine = town.machine("judge.0", Weather(), Weather())
+        async with asyncio.timeout(REST_S):
+            await Judge(town, plan, self._ledger, machine).run()
+        await self.rest("n")
+
+    def work_of(self, slot: str, machine: Machine) -> Coroutine[Any, Any, None]:
+        if slot[0] == "o":
+            return OperatorUser(self.town, machine, "").main()
+        return USERS[slot[0]](self.town, self._kafka_plan, self._ledger, machine).main()
