@@ -147,8 +147,8 @@ class StreamingClient:
             attributes: free-form text kept with the channel.
             partitions: it is spread over so many logs, where there are; messages with the same key go to the
                 same one, and each keeps its order. ``alter_channel`` adds more.
-            own_log: each partition gets a log for itself. Right for a large channel: who is behind reads nothing
-                but it, and what it no longer keeps is freed whatever others keep.
+            own_log: each partition gets a log for itself. That suits a large channel, whose messages
+                then need not be copied into an archive.
             compact: keep only the newest message of each key, and refuse messages without a key.
             retention_bytes: the size of a partition above which its oldest messages are removed.
         Raises: AlreadyExists; InvalidRequest: bad name or option; Unavailable, OutcomeUnknown.
