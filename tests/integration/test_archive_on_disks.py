@@ -61,6 +61,7 @@ async def test_slices_of_all_storages_survive_maintenance_and_a_backup(tmp_path)
         assert {one.storage for one in await log.objects.list("archive/")} == {0, 1}
         for words in (("log", "gc"), ("log", "verify", LOG), ("backup", str(tmp_path / "saved"))):
             await asyncio.to_thread(first.json, *words)
+        await asyncio.to_thread(first.json, "doctor")
         assert await payloads(channel) == [b"here", b"there"]
 
     old = [sys.executable, "-m", "woodpecker", "--store", str(tmp_path / "first")]

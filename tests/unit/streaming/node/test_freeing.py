@@ -6,17 +6,19 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produce
+from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produce, until
+from tests.unit.streaming.node.test_archive_rounds import archived
 
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
 from woodpecker.errors import Unavailable
 from woodpecker.segments.object.store import NOTHING
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import CHECKPOINTS
+from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES
 from woodpecker.streaming.core import archive
 from woodpecker.streaming.core.archive_records import ArchiveObject
 from woodpecker.streaming.core.batch_meta import Delete, Keep
+from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.testing.faulty import FaultySegments
 from woodpecker.testing.virtual import on_virtual_time
@@ -209,3 +211,27 @@ async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped(level
         member.leader.sequencer.write_control(record, vcid=VCID)
         await keep_sealing(cluster, 150)
         assert (await cluster.log.describe()).segments[0].base_seq > last.seq
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@on_virtual_time
+async def test_old_history_is_trimmed_while_it_is_copied_and_keeps_its_offsets(level):
+    tiny = {"archive_object_bytes": 1, "tail_bytes": 1, "free_patience_ms": 0}
+    async with one_node(level=level, **QUICK | tiny) as (cluster, member):
+        await cluster.create(member, OTHER)
+        producing = await produce(cluster, member, "a")
+        for n in range(30):
+            await producing.put(b"%d" % n)
+            last = await producing.put(b"other", vcid=OTHER)
+            member.leader.writer.roll()
+        member.site.on_objects.max_delay_ms = 200
+        await cluster.admin.change(FEATURES, lambda _: Features(level=3))
+        await until(lambda: member.leader.earliest > 0, within_s=600)
+        assert member.leader.earliest < last.seq
+        new = await cluster.node("n2")
+        await cluster.assign(new)
+        await keep_sealing(cluster)
+        assert await cluster.log.earliest() > last.seq
+        assert await read(cluster, new, 30) == [b"%d" % n for n in range(30)]
+        end = new.leader.sequencer.fold.offsets[VCID].next
+        assert await archived(new) == [(end - 30 + n, b"%d" % n) for n in range(30)]
