@@ -118,3 +118,24 @@ def test_blocks_in_a_bucket_are_not_sealed_before_they_are_trimmed():
         return [key for key in written if isinstance(keys.parse_object(key), keys.SealedKey)]
 
     assert run_on_stores(Kind.OBJECT, main) == []
+
+
+@pytest.mark.parametrize("mode", [pytest.param(m, marks=[] if m == "file" else SLOW) for m in Kind])
+def test_a_busy_channel_beside_an_empty_one_keeps_less_than_15_minutes_of_writes(mode):
+    async def main(stores):
+        async with (
+            stores.connect() as store,
+            Standalone(store) as service,
+            service.connect() as client,
+        ):
+            await client.create_channel("empty")
+            channel = await client.create_channel("busy", retention_age_s=10)
+            most_bytes = 0
+            async with channel.producer() as producer:
+                for _ in range(25 * 6):
+                    await producer.send(bytes(10_000))
+                    await asyncio.sleep(10)
+                    most_bytes = max(most_bytes, stores.used_bytes)
+            return most_bytes
+
+    assert run_on_stores(mode, main) < 15 * 6 * 10_000
