@@ -58,7 +58,7 @@ async def test_a_streaming_node_is_announced_once_all_members_understand_it(stor
         while (await records.load(NODES.key("n1"))).record.beat <= 1:
             await asyncio.sleep(0.05)
     assert await records.all_announced(NODES) == {}
-    await raise_level(records)
+    await raise_level(records, 2)
     async with asyncio.timeout(20):
         while await records.all_announced(NODES) != {"n1": session.incarnation}:
             await asyncio.sleep(0.05)
