@@ -90,6 +90,21 @@ async def test_slices_hold_what_a_consumer_was_given(small):
 
 
 @on_virtual_time
+async def test_many_channels_share_one_object_across_several_records():
+    async with shared_log() as (cluster, member, producing):
+        vcids = range(100, 350)
+        for vcid in vcids:
+            await cluster.create(member, vcid)
+        for vcid in vcids:
+            await producing.put(b"%d" % vcid, vcid=vcid)
+        await copied(member)
+        (stored,) = member.leader.sequencer.fold.archive_objects.values()
+        assert stored.live_bytes == stored.size_bytes
+        for vcid in vcids:
+            assert await archived(member, vcid) == [(0, b"%d" % vcid)]
+
+
+@on_virtual_time
 async def test_young_messages_wait_and_an_idle_archive_makes_no_request():
     async with shared_log(archive_min_age_ms=10_000) as (_, member, producing):
         await producing.put(b"a")

@@ -116,7 +116,11 @@ class Round:
             for vcids in sharing_objects(self._fold, sizes, apart_bytes):
                 objects.append(stack.enter_context(self._leader.archive.new_object()))
                 await self._write(objects[-1], vcids)
-            self._record(end, objects)
+            channels = list(self._channels.values())
+            self._pace.start()
+            for first in range(0, len(channels), CHANNELS_A_STEP):
+                self._record(channels[first : first + CHANNELS_A_STEP], end, objects)
+                await self._pace.rest()
         return end[0]
 
     # --- where to begin ---
@@ -272,9 +276,12 @@ class Round:
                 await self._pace.rest()
         await self._leader.archive.write(new)
 
-    def _record(self, end: tuple[int, int], objects: list[NewObject]) -> None:
+    def _record(
+        self, channels: list[_Channel], end: tuple[int, int], objects: list[NewObject]
+    ) -> None:
         fold, changes = self._fold, []
-        for vcid, channel in self._channels.items():
+        for channel in channels:
+            vcid = channel.vcid
             # If the retention has changed, messages that were skipped may be wanted again.
             if vcid not in fold.uncopied or (
                 channel.is_checked and channel.limits != limits_of(fold, vcid)

@@ -280,8 +280,8 @@ class ArchiveStore:
         return admitted
 
     def _record(self, changes: Sequence[archive.Change], new: Iterable[NewObject]) -> None:
-        # Nothing is awaited between these records. Otherwise an object could lose the slices of the
-        # first one, and be deleted before the second one names it.
+        # An object may lose the slices of one record before another names it. It is still there,
+        # because nothing that is pending is deleted.
         objects = {one.token: one.stored for one in new if one.stored is not None}
         assert self.pending.issuperset(objects)
         for record in archive.records_of(changes, objects):
