@@ -413,7 +413,7 @@ TRANSACTIONS = cases.Part(
         _world(
             Setup(participants=(A, B, OFFSETS), transactions=(1, 1), replacements=1), is_large=True
         ),
-        _world(replace(FAILOVER, transactions=(2, 1), reconnects=1), is_large=True),
+        _world(replace(FAILOVER, transactions=(2, 1)), is_large=True),
     ),
     mutants=(
         _mutant("no closed number", Setup(), number_of_write=ignores_markers),
