@@ -171,7 +171,8 @@ async def test_a_replaced_coordinator_gives_no_answer_from_its_outdated_table(qu
             producer.is_patient = False
             assert not await producer.send("b", b"2")
             return
-        await producer.write(b"2", 2)
+        assert not await producer.add("a")
+        assert old.leader("p0")
         if question == "end":
             error = (await old.connect().ask(producer.end_request())).error_code
             assert error == Error.NOT_COORDINATOR

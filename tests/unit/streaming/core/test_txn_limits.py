@@ -1,0 +1,80 @@
+"""The bounds on the tables and records of Kafka's transactions."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.codec.column import encode_column
+from woodpecker.streaming.core import txn_coordinator, txn_participant
+from woodpecker.streaming.core.admission import meta_of
+from woodpecker.streaming.core.batch_meta import Create, Records, TableLimits, Term, TxnRecords
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn_participant import FRESH_US, UNVERIFIED, Verified
+from woodpecker.streaming.core.txn_records import Marker, Participant, TxnAdd, TxnEpoch
+from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
+
+BATCH = {"count": 1, "size_bytes": 1, "newest_ms": 0, "epoch": 0, "sequence": 0}
+
+
+def write(fold, body, vcid=0, after_us=1):
+    meta = meta_of(fold, body, tick=fold.last_tick + after_us, limit=1 << 60, term=1, vcid=vcid)
+    assert len(encode_column(meta.column)) <= COLUMN_MAX_BYTES
+    fold.apply(meta)
+
+
+def a_fold():
+    fold, limits = Fold(), TableLimits(sessions=2, session_young_us=100, session_forget_us=1_000)
+    write(fold, Term(incarnation="i", features=3, limits=limits))
+    write(fold, Create(name="a"), 1)
+    return fold
+
+
+def register(fold, name):
+    write(fold, TxnEpoch(transactional_id=name, producer=7, epoch=0, timeout_ms=1, log_id="l"))
+
+
+def test_thousands_of_partitions_are_added_in_records_that_fit():
+    fold, name = a_fold(), "é" * (txn_coordinator.ID_MAX_BYTES // 2)
+    register(fold, name)
+    wanted = [Participant("p1000", f"{'t' * 240}:{n}", (1 << 62) + n) for n in range(3_000)]
+    row, who = fold.transactional_ids[name], Holder(name, 7, 0)
+    opened_at = fold.last_tick + 1
+    for record in txn_coordinator.add_participants(row, who, wanted * 2, log_id="l"):
+        write(fold, record)
+    row = fold.transactional_ids[name]
+    assert (row.number, list(row.participants)) == (opened_at, wanted)
+
+
+def test_surplus_ids_are_forgotten_longest_idle_first_unless_they_are_unfinished():
+    fold = a_fold()
+    register(fold, "open")
+    write(fold, TxnAdd(transactional_id="open", participants=(Participant("p0", "a", 1),)))
+    for name in ("a", "b", "c", "d", "a"):
+        register(fold, name)
+    expired = txn_coordinator.expired_ids(fold.transactional_ids, fold.last_tick, ids_max=3)
+    assert list(expired) == ["b", "c"]
+
+
+def test_a_session_with_an_open_transaction_is_not_evicted():
+    fold = a_fold()
+    write(fold, TxnRecords(**BATCH, producer=1, number=5, transactional_id="t"), 1)
+    write(fold, Records(**BATCH, producer=2), 1)
+    write(fold, Records(**BATCH, producer=3), 1, after_us=2_000)
+    assert list(fold.kafka_sessions) == [(1, 1), (1, 3)]
+
+
+def test_after_a_marker_is_forgotten_only_a_fresh_and_proven_answer_opens_a_transaction():
+    def number(answer, now_us):
+        found = txn_participant.number_of_write(fold, 1, Holder("t", 1, 0), answer, now_us)
+        return getattr(found, "reason", found)
+
+    fold = a_fold()
+    for producer in (1, 2, 3):
+        write(fold, Marker(producer=producer, number=5, is_commit=True), 1)
+    # The table is over its limit, but young markers stay.
+    assert number(Verified(5, is_proven=True, asked_us=0), 0) == UNVERIFIED
+    assert number(Verified(6, is_proven=False, asked_us=0), FRESH_US) == 6
+    write(fold, Marker(producer=4, number=5, is_commit=True), 1, after_us=200)
+    assert list(fold.closed_txns) == [(1, 3), (1, 4)]
+    assert number(Verified(6, is_proven=False, asked_us=0), 0) == UNVERIFIED
+    assert number(Verified(6, is_proven=True, asked_us=0), FRESH_US) == UNVERIFIED
+    assert number(Verified(6, is_proven=True, asked_us=0), FRESH_US - 1) == 6
