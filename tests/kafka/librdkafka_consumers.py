@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack, closing
+from contextlib import closing
 
-from confluent_kafka import Consumer, ConsumerGroupType, Producer
+from confluent_kafka import Consumer, ConsumerGroupType, KafkaException, Producer
 from confluent_kafka import TopicPartition as Place
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.kafka.librdkafka import TIMEOUT_S, outcome, partitions_once_there, polled
@@ -87,11 +87,34 @@ def patterns(address, topic):
     """The server matches a pattern against whole names."""
     for name in "a", "b", "ab":
         created(address, f"{topic}.{name}", 1)
-    with ExitStack() as stack:
-        member = stack.enter_context(closing(consumer_of(address, topic)))
+    with closing(consumer_of(address, topic)) as member:
         member.subscribe([f"^{topic}\\.[ab]"])
         until_assigned([member], [2])
         return sorted(place.topic for place in member.assignment())
 
 
-PROGRAMS = (sharing, static_members, patterns)
+def transactions(address, topic):
+    """A member's offsets count only if their transaction commits and it is still a member."""
+    created(address, topic, 1)
+    producer = Producer({"bootstrap.servers": address, "transactional.id": topic, "log_level": 0})
+    producer.init_transactions(TIMEOUT_S)
+    told = []
+    with closing(consumer_of(address, topic)) as member:
+        member.subscribe([topic])
+        until_assigned([member], [1])
+        identity = member.consumer_group_metadata()
+        for offset, end in (1, producer.commit_transaction), (2, producer.abort_transaction):
+            producer.begin_transaction()
+            producer.send_offsets_to_transaction([Place(topic, 0, offset)], identity, TIMEOUT_S)
+            end(TIMEOUT_S)
+            told.append(member.committed([Place(topic, 0)], TIMEOUT_S)[0].offset)
+    producer.begin_transaction()
+    try:
+        producer.send_offsets_to_transaction([Place(topic, 0, 3)], identity, TIMEOUT_S)
+    except KafkaException as error:
+        told.append((error.args[0].name(), error.args[0].txn_requires_abort()))
+    producer.abort_transaction(TIMEOUT_S)
+    return told
+
+
+PROGRAMS = (sharing, static_members, patterns, transactions)

@@ -51,7 +51,9 @@ class _Lookup:
     def is_expired(self, now_ms: float) -> bool:
         if not self.task.done():
             return False
-        found = () if self.task.cancelled() else self.task.result()
+        if self.task.cancelled() or self.task.exception() is not None:
+            return True
+        found = self.task.result()
         count = 0 if isinstance(found, Refused) else len(found)
         kept_ms = min(max(KEPT_MIN_MS, KEPT_MS_PER_TOPIC * count), KEPT_MAX_MS)
         return now_ms >= self.started_ms + kept_ms
