@@ -51,11 +51,12 @@ def test_librdkafka_with_a_share_group(older):
 
 
 def test_librdkafka_with_transactions(older):
-    _, address = older
+    service, address = older
     producer = Producer({"bootstrap.servers": address, "transactional.id": "t", "log_level": 0})
-    with pytest.raises(KafkaException) as raised:
+    with pytest.raises(KafkaException, match="woodpecker cluster upgrade") as raised:
         producer.init_transactions(TIMEOUT_S)
     assert raised.value.args[0].fatal()
+    assert "for transactional id 't'" in service.log
 
 
 @pytest.mark.slow
@@ -65,5 +66,4 @@ async def test_java(older):
     consumer, share, transactions = await asyncio.to_thread(lines_of, argv)
     assert "does not support the new CONSUMER group protocol" in consumer
     assert "does not support the share group protocol" in share
-    assert "Exception" in transactions
-    assert "Timeout" not in transactions
+    assert "TransactionalIdAuthorizationException" in transactions

@@ -229,6 +229,9 @@ class RunningGroup:
             )
             changes += changed
             answers.append(answer)
+            if changed and len(answers) < len(events):
+                # In a large group, each new target takes milliseconds to compute.
+                await self._runtime.sleep_ms(0)
         if changes:
             self._classic = Group(generation=self._classic.generation)
             records = [record for change in changes for record in self._records(change)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import struct
 
 import pytest
@@ -14,7 +15,7 @@ from woodpecker.kafka.wire.frames import SIZE
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.metadata.features import raise_level
+from woodpecker.streaming.metadata.features import KnownLevel, raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -53,6 +54,24 @@ async def test_new_versions_are_offered_once_the_level_is_raised_without_a_resta
             await service.runtime.sleep_ms(1_000)
             assert await offered(client) == {k: api.last for k, api in (APIS | REFUSED).items()}
             assert (await Consumer(client, "a").heartbeat()).indexes == [0]
+
+
+@on_virtual_time
+async def test_the_last_known_level_is_offered_while_the_store_hangs(monkeypatch):
+    async with a_store() as store:
+        runtime = store.environment.runtime
+        records = StreamRecords(store.environment.catalog.store, runtime)
+        await records.change(FEATURES, lambda _: Features(level=2))
+        level, reads = KnownLevel(records, runtime), []
+        await level.load()
+
+        async def hang(key):
+            reads.append(key)
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(records, "load", hang)
+        assert await asyncio.gather(*(level.get() for _ in range(10))) == [2] * 10
+        assert len(reads) == 1
 
 
 @pytest.mark.parametrize("api", REFUSED.values(), ids=lambda api: api.name)

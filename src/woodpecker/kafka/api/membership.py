@@ -47,6 +47,7 @@ async def find_coordinator(
     """Return the broker that coordinates a group or a transactional id."""
     if request.key_type not in (GROUP, TRANSACTION):
         text = f"coordinators of type {request.key_type} are not supported"
+        context.warn_of("FindCoordinator", Error.INVALID_REQUEST, text)
         return FindCoordinatorResponse(error_code=Error.INVALID_REQUEST, error_message=text)
     until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
