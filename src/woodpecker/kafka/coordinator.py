@@ -147,6 +147,11 @@ class RunningGroup:
         return not self._events and self._next_ms() is None
 
     @property
+    def is_running(self) -> bool:
+        """Whether it may still write. It must not be dropped then, or the group would run twice."""
+        return self._task is not None and not self._task.done()
+
+    @property
     def has_failed(self) -> bool:
         """Whether the log refused a record, so that the state in memory is not the durable one."""
         return self._ended is not None and self._ended.reason is not Error.NOT_LEADER_OR_FOLLOWER
@@ -319,7 +324,7 @@ class Coordinator:
     def _sweep(self, running: dict[str, RunningGroup]) -> None:
         """Drop idle groups now and then, so that names that were only looked up use no memory."""
         if len(running) >= self._sweep_at:
-            for name in [name for name, one in running.items() if one.is_idle]:
+            for name in [name for name, one in running.items() if not one.is_running]:
                 del running[name]
             self._sweep_at = max(SWEEP_COUNT, 2 * len(running))
 
@@ -330,9 +335,10 @@ class Coordinator:
                 yield name, running.get(name), home
 
     def forget(self, name: str) -> None:
-        """Drop a deleted group from memory."""
+        """Drop a deleted group from memory, unless a member has joined it meanwhile."""
         for running in self._homes.values():
-            running.pop(name, None)
+            if name in running and not running[name].is_running:
+                del running[name]
 
     def _take_up(self, home: GroupLog) -> None:
         self._homes.setdefault(home, {})

@@ -233,6 +233,24 @@ async def test_a_group_changes_its_protocol_only_while_it_is_empty_and_keeps_its
 
 
 @on_virtual_time
+async def test_a_member_that_joins_while_its_group_is_deleted_stays_stored(monkeypatch):
+    forget = backend.LedGroupLog.forget
+    async with a_service() as service:
+        a = await Consumer(service.connect(), "a").heartbeat()
+        await a.heartbeat(member_epoch=rules.LEAVE)
+        b = Consumer(service.connect(), "b")
+
+        async def forget_beside_a_join(self, name):
+            await forget(self, name)
+            await b.heartbeat()
+
+        monkeypatch.setattr(backend.LedGroupLog, "forget", forget_beside_a_join)
+        assert await delete_group(a.client) == Error.NONE
+        await keep_alive(service, 48, b)
+        assert list(service.context.groups.log_of("g").consumer_groups["g"].members) == ["b"]
+
+
+@on_virtual_time
 async def test_a_group_expires_only_without_members(monkeypatch):
     monkeypatch.setattr(backend, "EXPIRE_MS", 5_000)
     monkeypatch.setattr(stored, "KEPT_US", 10_000_000)

@@ -12,8 +12,8 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
-from woodpecker.kafka.groups.values import Group, Member
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.groups.values import Group, Member, Phase
+from woodpecker.kafka.ports import GroupLog, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     DeletedGroup,
@@ -45,26 +45,30 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
     states = {state.strip().lower() for state in request.states_filter}
     types = {kind.strip().lower() for kind in request.types_filter}
     for name, running, home in context.coordinator.all():
-        known = home.groups.get(name)
-        kind = "" if running is None else running.group.protocol_type
-        if not kind and known is not None and known.generation is not None:
-            kind = known.generation.protocol_type
-        is_there = known is not None or (running is not None and running.group.members)
-        members = Group() if running is None else running.group
-        is_shown = is_there and not access.is_hidden(members, known)
+        known, group = home.groups.get(name), Group() if running is None else running.group
+        is_shown = (known is not None or group.members) and not access.is_hidden(group, known)
         if is_shown and context.authorizer.group_refusal(name, principal) is None:
-            is_new = (
-                name in home.consumer_groups if running is None else running.uses_consumer_protocol
-            )
-            state = state_of(running.consumers) if running and is_new else members.phase
-            group_type = CONSUMER if is_new else CLASSIC
-            if (not states or state.lower() in states) and (not types or group_type in types):
-                groups.append(
-                    ListedGroup(
-                        group_id=name, protocol_type=kind, group_state=state, group_type=group_type
-                    )
-                )
+            one = _listed(name, running, home)
+            has_state = not states or one.group_state.lower() in states
+            if has_state and (not types or one.group_type in types):
+                groups.append(one)
     return ListGroupsResponse(groups=groups)
+
+
+def _listed(name: str, running: RunningGroup | None, home: GroupLog) -> ListedGroup:
+    """Describe a group in a few words. One that is not running has no members."""
+    if name in home.consumer_groups if running is None else running.uses_consumer_protocol:
+        state = Phase.EMPTY if running is None else state_of(running.consumers)
+        return ListedGroup(
+            group_id=name, protocol_type=CONSUMER, group_state=state, group_type=CONSUMER
+        )
+    known, group = home.groups.get(name), Group() if running is None else running.group
+    kind = group.protocol_type
+    if not kind and known is not None and known.generation is not None:
+        kind = known.generation.protocol_type
+    return ListedGroup(
+        group_id=name, protocol_type=kind, group_state=group.phase, group_type=CLASSIC
+    )
 
 
 async def describe_groups(
