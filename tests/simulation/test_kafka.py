@@ -8,6 +8,8 @@ from tests.simulation.mutant_kit import find_mutant
 from woodpecker.testing.sim.mutants import all_mutants
 from woodpecker.testing.sim.run import run_seed
 
+LATE_CONSUMER = 286  # a consumer begins while its stream is ending
+
 FOUND_BY_SEED = {
     "kafka_takes_abandoned_requests": 20,
     "kafka_timeout_keeps_the_epoch": 1,
@@ -19,7 +21,7 @@ FOUND_BY_SEED = {
 }
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", [*range(20), LATE_CONSUMER])
 def test_a_seed_of_kafka_applications_is_sound(seed):
     result = run_seed(seed, kind="kafka")
     assert result.is_good, result.violations

@@ -78,6 +78,8 @@ class Consumption:
             self._leader.part(number)
             await cancel_and_wait(receiving, self._telling)
             await self._end_all()
+            # A consumer that began in the meantime has restarted the task.
+            await cancel_and_wait(self._telling)
 
     # --- notifications from the leader ---
 

@@ -39,6 +39,7 @@ KEYS = (b"a", b"b", b"c", b"d")
 TOMBSTONES = 0.2
 # After these errors a real producer must be initialized again.
 FENCED = frozenset({Error.PRODUCER_FENCED, Error.INVALID_PRODUCER_EPOCH})
+NEEDS_UPGRADE = Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 _CRC_AT, _COVERED_FROM = 17, 21
 
 
@@ -148,7 +149,9 @@ class TransactionalWriter(KafkaWriter):
             except Deleted:
                 continue
             except Failed as failed:
-                if failed.error not in FENCED:
+                # A member that cannot reach the store has not heard of the upgrade.
+                is_early = self.plan.upgrade_s is not None and failed.error is NEEDS_UPGRADE
+                if failed.error not in FENCED and not is_early:
                     raise
                 self.town.coverage["transactional producer fenced"] += 1
                 await self.pause()
