@@ -51,11 +51,7 @@ class TxnCoordinator:
     may be cancelled at any time, because markers are sent by tasks in ``tasks``.
     """
 
-    def __init__(
-        self,
-        leader: PchannelLeader,
-        peers: Peers,
-    ) -> None:
+    def __init__(self, leader: PchannelLeader, peers: Peers) -> None:
         self.leader = leader
         self._peers = peers
         self.tasks = TaskSet(leader.runtime)
