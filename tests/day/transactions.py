@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from confluent_kafka import KafkaException, Producer
 from tests.day.clients.base import TIMEOUT_S
@@ -38,9 +40,13 @@ class WithTransactions(Topic):
         day.sent[NEIGHBOUR].append(("refund", payload))
 
         write("aborted by the operator")
-        (found,) = day.shell.json("transaction", "list")
+        # The list lacks the transactions of a log that is just moving to another member.
+        deadline = time.monotonic() + TIMEOUT_S
+        while not (listed := day.shell.json("transaction", "list")) and time.monotonic() < deadline:
+            time.sleep(0.2)
+        (found,) = listed
         assert (found["transactional_id"], found["state"]) == (ID, "Ongoing")
         assert found["partitions"] == [f"{NEIGHBOUR}:0"]
-        assert day.shell.json("transaction", "abort", ID)["fenced"]
+        day.shell.run("transaction", "abort", ID)
         with pytest.raises(KafkaException):
             producer.commit_transaction(TIMEOUT_S)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
+from confluent_kafka import Producer
 from playwright.sync_api import Browser, Page, expect
 from tests.integration.browser_kit import chromium, done, running, watched
 from tests.integration.cluster_kit import command
@@ -40,7 +41,7 @@ def service(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Itera
     found.argv += ["--console", "write", "--kafka", "127.0.0.1:0"]
 
     async def begin() -> None:
-        await found.start()
+        found.kafka = (await found.start())["kafka"]
         await fill(found)
 
     try:
@@ -142,6 +143,23 @@ def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
         dialog.get_by_label("to do it").fill("billing")
         dialog.get_by_role("button", name="Reset", exact=True).click()
         expect(dialog).to_contain_text("goes on from offset 50", timeout=30_000)
+
+
+def test_an_open_transaction_is_shown_and_its_message_only_after_the_commit(
+    browser: Browser, service: Serving
+) -> None:
+    producer = Producer({"bootstrap.servers": service.kafka, "transactional.id": "refunds-1"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("refunds", "a refund")
+    assert producer.flush(60) == 0
+    with watched(browser) as page:
+        _open(page, service, "channels/refunds")
+        expect(page.get_by_role("row", name="refunds-1")).to_contain_text("Ongoing", timeout=20_000)
+        expect(page.get_by_text("a refund")).to_have_count(0)
+        producer.commit_transaction(60)
+        page.reload()
+        expect(page.get_by_text("a refund")).to_be_visible(timeout=20_000)
 
 
 def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
