@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import os
 import shutil
 import subprocess
@@ -14,13 +16,22 @@ from tests.integration.streaming_kit import up
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_server
+from woodpecker.testing.servers.process import free_port
 
 # The records have times of the past: Kafka would delete them after a few minutes.
-SETTINGS = "auto.create.topics.enable=true\nlog.retention.ms=-1\n"
+SETTINGS = """auto.create.topics.enable=true
+log.retention.ms=-1
+log.cleaner.backoff.ms=500
+transaction.state.log.num.partitions=1
+transaction.abort.timed.out.transaction.cleanup.interval.ms=500
+"""
 # With Kafka's usual interval, each rebalance of the consumer protocol takes ten seconds.
 SETTINGS += (
     "group.consumer.min.heartbeat.interval.ms=200\ngroup.consumer.heartbeat.interval.ms=200\n"
 )
+JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # for programs that soon end
+QUICK_ARCHIVE = "archive_interval_ms=500,archive_min_age_ms=500"
+PIP_INSTALL = (sys.executable, "-m", "pip", "install", "-q")
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker"
 
 
@@ -38,35 +49,52 @@ async def real(tmp_path_factory):
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def ours(tmp_path_factory):
     """Where ``woodpecker up`` serves Kafka's clients."""
-    service = up(tmp_path_factory.mktemp("woodpecker"))
-    service.argv += ["--kafka", "127.0.0.1:0"]
+    # The archive drops aborted messages, which Kafka goes on showing with read_uncommitted.
+    service = up_for_kafka(tmp_path_factory.mktemp("woodpecker"), "archive_min_age_ms=3600000")
     try:
         yield (await service.start())["kafka"]
     finally:
         service.cleanup()
 
 
+def up_for_kafka(directory, test_settings=""):
+    """``woodpecker up``, not yet started. Its address ``kafka`` stays the same after a restart."""
+    server = up(directory)
+    server.kafka = f"127.0.0.1:{free_port()}"
+    server.argv += ["--kafka", server.kafka]
+    if test_settings:
+        server.argv = ["env", f"WOODPECKER_TEST_SETTINGS={test_settings}", *server.argv]
+    return server
+
+
 def python_with(version):
     """A Python with this version of confluent-kafka, and its environment; fetched into a cache the first time."""
     place = CACHE / f"confluent-kafka-{version}"
     if version.startswith("2."):
-        if not place.exists():
-            _fetch(
-                [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target"],
-                place,
-                f"confluent-kafka=={version}",
-            )
+        _cached([*PIP_INSTALL, "--no-deps", "--target"], place, f"confluent-kafka=={version}")
         return sys.executable, {"PYTHONPATH": str(place)}
-    if not place.exists():  # PyPI has it for older Pythons only
-        if shutil.which("micromamba") is None:
-            pytest.skip("confluent-kafka 1.9 comes from conda-forge: install micromamba")
-        _fetch(
-            ["micromamba", "create", "-y", "-q", "-c", "conda-forge", "-p"],
-            place,
-            "python=3.11",
-            f"python-confluent-kafka={version}",
-        )
+    # PyPI has it for older Pythons only.
+    if not place.exists() and shutil.which("micromamba") is None:
+        pytest.skip("confluent-kafka 1.9 comes from conda-forge: install micromamba")
+    create = ["micromamba", "create", "-y", "-q", "-c", "conda-forge", "-p"]
+    _cached(create, place, "python=3.11", f"python-confluent-kafka={version}")
     return str(place / "bin" / "python"), {}
+
+
+def pip_installed(requirement):
+    """The environment in which Python finds this package and its dependencies; cached."""
+    place = CACHE / requirement.replace("==", "-")
+    _cached([*PIP_INSTALL, "--target"], place, requirement)
+    return {"PYTHONPATH": str(place)}
+
+
+def built_by_javac(jars, *sources):
+    """The command that runs the first source's class. The compiled classes are cached."""
+    digest = hashlib.sha256(b"".join([bytes(jars), *map(Path.read_bytes, sources)])).hexdigest()
+    classes = CACHE / f"classes-{sources[0].stem}-{digest[:16]}"
+    flags = [*(f"-J{flag}" for flag in JAVA[1:]), "-proc:none", "-cp", f"{jars}/*"]
+    _cached(["javac", *flags, "-d"], classes, *sources)
+    return [*JAVA, "-Xmx512m", "-cp", f"{classes}:{jars}/*", sources[0].stem]
 
 
 def built_by_go(program, *words):
@@ -84,17 +112,20 @@ def node_with(package):
     if shutil.which("npm") is None:
         pytest.skip("KafkaJS needs Node.js with npm: apt install nodejs npm")
     place = CACHE / package
-    if not place.exists():
-        _fetch(["npm", "install", "--silent", "--no-audit", "--prefix"], place, package)
+    _cached(["npm", "install", "--silent", "--no-audit", "--prefix"], place, package)
     return {"NODE_PATH": str(place / "node_modules")}
 
 
-def _fetch(command, place, *packages):
-    """Whole, or not at all."""
-    try:
-        subprocess.run(
-            [*command, str(place), *packages], check=True, capture_output=True, timeout=300
-        )
-    except subprocess.SubprocessError:
-        shutil.rmtree(place, ignore_errors=True)
-        raise
+def _cached(command, place, *arguments):
+    """Runs ``COMMAND PLACE ARGUMENTS`` unless ``place`` exists. It appears whole, or not at all."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    # Tests in other processes may want the same files at the same time.
+    with open(f"{place}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if place.exists():
+            return
+        try:
+            subprocess.run([*command, place, *arguments], check=True, timeout=300)
+        except BaseException:
+            shutil.rmtree(place, ignore_errors=True)
+            raise

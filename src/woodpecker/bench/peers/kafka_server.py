@@ -28,7 +28,7 @@ POM = """<project>
 </project>
 """
 DEPENDENCY = """<dependency>
-<groupId>org.apache.kafka</groupId><artifactId>{}</artifactId><version>{}</version>
+<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>
 </dependency>"""
 PROPERTIES = """process.roles=broker,controller
 node.id=1
@@ -69,15 +69,24 @@ async def kafka_server(
 async def kafka_jars(
     cache: Path, version: str = VERSION, artifacts: Sequence[str] = ARTIFACTS
 ) -> Path:
-    """The directory of the jars, fetched if need be; it appears whole or not at all."""
-    jars = cache / f"{artifacts[-1]}-{version}"
+    """The directory of Kafka's jars, fetched if need be."""
+    coordinates = [f"org.apache.kafka:{name}:{version}" for name in artifacts]
+    return await maven_jars(cache, coordinates)
+
+
+async def maven_jars(cache: Path, coordinates: Sequence[str]) -> Path:
+    """The directory with the jars of each ``GROUP:ARTIFACT:VERSION`` and its dependencies.
+
+    It is named after the last artifact, and appears whole or not at all.
+    """
+    jars = cache / "-".join(coordinates[-1].split(":")[1:])
     if not await asyncio.to_thread(jars.is_dir):
         maven = find_program(
             "mvn", "give --kafka HOST:PORT, or install mvn, which fetches its jars"
         )
         os.makedirs(cache, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            await _done([maven, *_fetch(Path(scratch), version, artifacts)], FETCH_TIMEOUT_S)
+            await _done([maven, *_fetch(Path(scratch), coordinates)], FETCH_TIMEOUT_S)
             try:
                 os.rename(Path(scratch, "jars"), jars)
             except OSError as error:
@@ -87,10 +96,10 @@ async def kafka_jars(
     return jars
 
 
-def _fetch(scratch: Path, version: str, artifacts: Sequence[str]) -> list[str]:
+def _fetch(scratch: Path, coordinates: Sequence[str]) -> list[str]:
     """What Maven has to do, in ``scratch``."""
     pom = scratch / "pom.xml"
-    pom.write_text(POM.format("".join(DEPENDENCY.format(name, version) for name in artifacts)))
+    pom.write_text(POM.format("".join(DEPENDENCY.format(*one.split(":")) for one in coordinates)))
     goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
     return ["-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={scratch / 'jars'}"]
 
