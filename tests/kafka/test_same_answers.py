@@ -12,13 +12,24 @@ from pathlib import Path
 from pprint import pformat
 
 import pytest
+import pytest_asyncio
 from tests.kafka import clients, raw
-from tests.kafka.conftest import CACHE, built_by_go, node_with, python_with
+from tests.kafka.conftest import (
+    CACHE,
+    JAVA,
+    QUICK_ARCHIVE,
+    built_by_go,
+    node_with,
+    python_with,
+    up_for_kafka,
+)
+from tests.kafka.librdkafka import CODECS
+from tests.kafka.transactional import programs
+from tests.kafka.transactional.interpreters import LIBRARIES, interpreter, interpreter_for
 
 from woodpecker.bench.peers.kafka_server import kafka_jars
 
 HERE = Path(__file__).parent
-JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # for programs that soon end
 # Ids of topics and settings of brokers come with newer versions of the protocol; ports differ.
 CHANGING = re.compile(r"TopicId: \S+\t|Configs: .*|Elr: .*| synonyms=.*|(?<=127.0.0.1:)\d+")
 PROGRAMS = {program.__name__: program for program in clients.PROGRAMS}
@@ -117,3 +128,52 @@ async def test_older_versions_of_librdkafka(compare, version):
     python, env = await asyncio.to_thread(python_with, version)
     lines = await compare([python, HERE / "librdkafka.py"], f"v{version}", env)
     assert lines[0] == version
+
+
+@pytest.fixture
+def interpret(same, tmp_path):
+    """Runs a program of ``transactional/programs.py`` with a library on both servers."""
+
+    async def run(library, program, *arguments):
+        argv, env = await interpreter_for(library, tmp_path)
+
+        async def transcript(address, topic):
+            async with interpreter(argv, env, address, topic) as client:
+                await program(client, *arguments)
+                return client.transcript
+
+        return await same(transcript, f"{program.__name__}-{library}")
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "library",
+    [*LIBRARIES[:2], *(pytest.param(one, marks=pytest.mark.slow) for one in LIBRARIES[2:])],
+)
+async def test_transactions(interpret, library):
+    assert await interpret(library, programs.transactions)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", LIBRARIES)
+async def test_a_transaction_that_times_out(interpret, library):
+    assert await interpret(library, programs.timeout)
+
+
+@pytest.mark.slow
+class TestWithQuickArchive:
+    @pytest_asyncio.fixture
+    async def ours(self, tmp_path):
+        server = up_for_kafka(tmp_path, QUICK_ARCHIVE)
+        try:
+            await server.start()
+            yield server.kafka
+        finally:
+            server.cleanup()
+
+    @pytest.mark.parametrize("library", LIBRARIES)
+    async def test_a_compacted_topic(self, interpret, library):
+        # KafkaJS needs plugins for the other codecs.
+        codecs = ("none", "gzip") if library == "kafkajs" else CODECS
+        assert await interpret(library, programs.compacted, codecs)
