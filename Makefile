@@ -103,6 +103,7 @@ kill: $(DEV)
 	@$(FAULTS) members
 	@$(FAULTS) archive
 	@$(FAULTS) archive --mode object
+	@$(FAULTS) transactions --strikes 100
 	@$(FAULTS) fight --store file
 	@$(FAULTS) fight --store object
 	@$(FAULTS) fight --store quorum

@@ -86,8 +86,9 @@ class MemberNode(LogStoreNode):
         host: Host = LOOPBACK,
         behind: str = "",
         serves_kafka: bool = False,
+        env: Mapping[str, str] | None = None,
     ) -> None:
-        super().__init__(name, directory, store=store, metadata=metadata, host=host)
+        super().__init__(name, directory, store=store, metadata=metadata, host=host, env=env)
         advertised = behind or host.address
         self.node = name
         self.address = f"{advertised}:{self.port}"

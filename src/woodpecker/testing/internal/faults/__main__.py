@@ -30,6 +30,7 @@ from woodpecker.testing.internal.faults.paused import paused
 from woodpecker.testing.internal.faults.places import MODES
 from woodpecker.testing.internal.faults.streaming import streaming
 from woodpecker.testing.internal.faults.streaming_members import streaming_members
+from woodpecker.testing.internal.faults.transactions import transactions
 from woodpecker.testing.servers.network import Network, why_not
 
 SKIPPED = 3
@@ -92,6 +93,9 @@ async def _run(arguments: argparse.Namespace, directory: Path, seed: int, comman
             return await archive_kills(
                 directory, kills=arguments.kills, mode=arguments.mode, seed=seed, command=command
             )
+        case "transactions":
+            strikes = arguments.strikes
+            return await transactions(directory, strikes=strikes, seed=seed, command=command)
         case "exit":
             return await clean_exit(directory, kind=store, times=times, seed=seed, command=command)
         case _:
@@ -235,6 +239,10 @@ def _add_service_runs(
     joining.add_argument("--kills", type=int, default=30)
     joining.add_argument("--every", type=float, default=20, help="seconds between kills")
     joining.add_argument("--etcd", action="store_true", help="metadata in etcd, not in the bucket")
+    looping = add_parser(
+        "transactions", parents=[common], help="Kafka transactions lose members and workers"
+    )
+    looping.add_argument("--strikes", type=int, default=20)
     copying = add_parser("archive", parents=[common], help="kill members that archive")
     copying.add_argument("--kills", type=int, default=20)
     copying.add_argument("--mode", choices=("file", "object", "quorum"), default="quorum")

@@ -1,0 +1,37 @@
+"""Kafka transactions stay whole while members and workers are killed and paused."""
+
+from __future__ import annotations
+
+import pytest
+from tests.kill.test_faults import AGAIN, assert_good
+
+from woodpecker.testing.internal.faults.transaction_load import PLACES, violations
+from woodpecker.testing.internal.faults.transactions import STRIKES, transactions
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1500)
+async def test_twenty_kills_and_pauses(tmp_path):
+    report = await transactions(tmp_path, strikes=20, seed=1, command=AGAIN)
+    assert_good(report)
+    assert [report.counts[name] for name in STRIKES] == [4] * 5
+    assert report.counts["transactions committed"] > 50
+    assert report.counts["transactions aborted"] > 5
+
+
+@pytest.mark.parametrize(
+    ("left", "outcomes", "rules"),
+    [
+        ([b"0 a 2"], {"a": "committed", "b": "aborted"}, set()),
+        ([], {}, {"loss", "torn"}),
+        ([b"0 a 2"], {"b": "committed"}, {"loss"}),
+        ([b"0 a 2", b"0 b 1"], {}, {"duplicate"}),
+        ([b"0 b 2"], {}, {"torn"}),
+        ([b"0 a 2"], {"a": "aborted"}, {"aborted"}),
+        ([b"0 a 2", b"4 doomed-b 1"], {}, {"aborted"}),
+        ([b"4 b 1", b"0 a 2"], {}, {"order"}),
+    ],
+)
+def test_the_judge_finds_each_kind_of_fault(left, outcomes, rules):
+    output = {place: [] for place in PLACES} | {("left", 0): left, ("right", 0): [b"0 a 2"]}
+    assert {found.rule for found in violations(output, 1, outcomes)} == rules
