@@ -1,6 +1,7 @@
-"""The group tests of franz-go, as its makers wrote them, on three members that are killed, moved and drained.
+"""The group and transaction tests of franz-go, as its makers wrote them, on three members.
 
-They chain groups whose members come and go, and fail if a record is lost, repeated or out of order.
+Meanwhile members are killed or drained, or logs are moved. The tests chain groups whose members
+come and go, and fail if a record is lost, repeated or out of order.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
-BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
+BALANCERS = (
+    "range", "cooperative-sticky", "cooperative-sticky/static",
+    "range/848", "sticky/848", "sticky/848/static",
+)  # fmt: skip
 PAUSE_S = 3
 ATTEMPTS = 4
 CUT_OFF = re.compile("unable to join group session: (unable to dial|EOF)")
@@ -40,10 +44,10 @@ async def drain(cluster, number):
     await cluster.shell("node", "cancel-drain", name)
 
 
-async def run_under_strikes(program, strike, directory):
+async def run_under_strikes(program, test, strike, directory):
     """Runs the tests once, on a new cluster. Returns their exit code and output."""
     directory.mkdir()
-    argv = [program, "-test.v", "-test.run", "^TestGroupETL$", "-test.timeout", "2m"]
+    argv = [program, "-test.v", "-test.run", f"^{test}$", "-test.timeout", "4m"]
     cluster, output = Cluster(directory), directory / "kgo.log"
     try:
         seeds = ",".join(await start_for_kafka(cluster))
@@ -80,14 +84,15 @@ def was_cut_off(said):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
 @pytest.mark.parametrize("strike", [kill, move, drain])
-async def test_groups_of_franz_go(strike, tmp_path):
+async def test_groups_of_franz_go(test, strike, tmp_path):
     program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
     for attempt in range(ATTEMPTS):
-        code, said = await run_under_strikes(program, strike, tmp_path / str(attempt))
+        code, said = await run_under_strikes(program, test, strike, tmp_path / str(attempt))
         if strike is not kill or not was_cut_off(said):
             break
     assert code == 0, "\n".join(said[:50])
     for balancer in BALANCERS:
-        assert any(line.startswith(f"--- PASS: TestGroupETL/{balancer} ") for line in said)
+        assert any(line.startswith(f"--- PASS: {test}/{balancer} ") for line in said)
