@@ -25,7 +25,8 @@ async def find_level(records: StreamRecords) -> int:
     counters = (await records.load(COUNTERS)).record
     wanted = first_level(None, counters)
     if wanted == Features():
-        return wanted.level  # as the version that made it left it: without a record
+        # The first release wrote no record. But a new store may have got both since the first read.
+        return ((await records.load(FEATURES)).record or wanted).level
     stored = await records.change(FEATURES, lambda found: found or wanted, seen=seen)
     return stored.record.level
 

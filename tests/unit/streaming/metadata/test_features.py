@@ -44,3 +44,21 @@ def test_an_older_store_stays_where_it_is_until_it_is_raised():
         assert await find_level(store) == LEVEL
 
     run(story())
+
+
+def test_a_store_that_is_first_used_between_the_two_reads_is_not_taken_for_an_old_one():
+    async def story():
+        store = records()
+        load = store.load
+
+        async def overtaken(key):
+            if key == COUNTERS:
+                store.load = load
+                await find_level(store)
+                await store.put(COUNTERS, Counters(pchannels=1), expect=None)
+            return await load(key)
+
+        store.load = overtaken
+        assert await find_level(store) == LEVEL
+
+    run(story())
