@@ -20,7 +20,6 @@ COMMITTED, ABORTED = "committed", "aborted"
 ON_PURPOSE = "doomed"
 ABORT_SHARE = 0.15
 GATHER_S = 0.2
-OFFSETS_S = 15
 STUCK_S = 60
 # Pauses in the run are both shorter and longer than these two.
 SESSION_MS, TRANSACTION_MS = 6_000, 10_000
@@ -34,9 +33,10 @@ class Worker:
 
         common = {"bootstrap.servers": brokers, "reconnect.backoff.max.ms": 1000}
         self._rng = rng
-        self._producer = Producer(
-            common | {"transactional.id": name, "transaction.timeout.ms": TRANSACTION_MS}
-        )
+        transactional = {"transactional.id": name, "transaction.timeout.ms": TRANSACTION_MS}
+        # Once the group's coordinator has left the list of brokers, librdkafka 2.16 waits in
+        # send_offsets_to_transaction until one of its connections changes state (its issue 5511).
+        self._producer = Producer(common | transactional | {"connections.max.idle.ms": 5000})
         self._consumer = Consumer(
             common
             | {
@@ -86,9 +86,7 @@ class Worker:
         try:
             self._write(name)
             places = [TopicPartition(INPUT, *place) for place in ends.items()]
-            # Without a timeout, librdkafka 2.16 can wait here forever after the group's
-            # coordinator has been missing from the list of brokers (its issue 5511).
-            self._producer.send_offsets_to_transaction(places, self._membership, OFFSETS_S)
+            self._producer.send_offsets_to_transaction(places, self._membership)
             # This makes it likely that a fault meets an open transaction.
             time.sleep(self._rng.uniform(0, GATHER_S))
             if not is_doomed:
