@@ -18,13 +18,13 @@ from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
-BALANCERS = (
-    "range", "cooperative-sticky", "cooperative-sticky/static",
-    "range/848", "sticky/848", "sticky/848/static",
-)  # fmt: skip
+BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
+CONSUMER_PROTOCOL = ("range/848", "sticky/848", "sticky/848/static")
 PAUSE_S = 3
 ATTEMPTS = 4
-CUT_OFF = re.compile("unable to join group session: (unable to dial|EOF)")
+CUT_OFF = re.compile(
+    "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
+)
 
 
 async def kill(cluster, number):
@@ -48,6 +48,9 @@ async def run_under_strikes(program, test, strike, directory):
     """Runs the tests once, on a new cluster. Returns their exit code and output."""
     directory.mkdir()
     argv = [program, "-test.v", "-test.run", f"^{test}$", "-test.timeout", "4m"]
+    if strike is kill:
+        # With the consumer protocol, franz-go reports a dead coordinator as an error of the poll.
+        argv += ["-test.skip", "/./848"]
     cluster, output = Cluster(directory), directory / "kgo.log"
     try:
         seeds = ",".join(await start_for_kafka(cluster))
@@ -74,9 +77,9 @@ async def run_under_strikes(program, test, strike, directory):
 
 
 def was_cut_off(said):
-    """Whether the first complaint is that a kill broke a connection while a member joined.
+    """Whether the first complaint is that a kill broke a connection during a join or a commit.
 
-    franz-go does not retry OffsetFetch then. It reports the error and joins again, but its tests
+    franz-go does not retry the request then. It reports the error and continues, but its tests
     stop at any error, so such a run shows nothing about the broker.
     """
     complaints = (line for line in said if line.startswith("testConsumer sendErr"))
@@ -94,5 +97,5 @@ async def test_groups_of_franz_go(test, strike, tmp_path):
         if strike is not kill or not was_cut_off(said):
             break
     assert code == 0, "\n".join(said[:50])
-    for balancer in BALANCERS:
+    for balancer in BALANCERS if strike is kill else BALANCERS + CONSUMER_PROTOCOL:
         assert any(line.startswith(f"--- PASS: {test}/{balancer} ") for line in said)
