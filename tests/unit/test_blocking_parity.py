@@ -155,7 +155,10 @@ def compact(client, partitions):
     channel = client.alter_channel("users", compact=streaming.Compaction(min_lag_ms=5))
     yield channel.compaction, channel.retention_bytes
     with channel.producer() as producer:
-        yield producer.delete("7").index, outcome(lambda: producer.send(b"no key"))
+        yield producer.delete("7").index
+    # The error names the partition, which is picked at random for a message without a key.
+    with channel.partition(0).producer() as producer:
+        yield outcome(lambda: producer.send(b"no key"))
     yield [(message.key, message.is_tombstone) for message in channel.consume(end="tail")]
 
 

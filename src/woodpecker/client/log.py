@@ -12,7 +12,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.objects import LogObjects
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
-from woodpecker.core.manifest import Claim, Manifest, Options
+from woodpecker.core.manifest import Claim, Manifest
 from woodpecker.core.options import make_options
 from woodpecker.core.service_logs import check_free
 from woodpecker.errors import Closed, InvalidRequest, LogEnded, NotFound
@@ -203,10 +203,6 @@ class Log:
     async def describe(self) -> Description:
         """Segments, bytes, epoch, trim point, tail, cursors with their lag, options."""
         return await describe(self._env, self.name, self.log_id)
-
-    async def options(self) -> Options:
-        """The log's current options. This costs less than ``describe``."""
-        return (await self._manifest()).options
 
     async def is_open(self) -> bool:
         """Whether a writer has the log open, or died before it closed it. Raises: NotFound, Unavailable."""

@@ -39,6 +39,10 @@ class LogSpace:
         committer = self._committer
         return layout_of(manifest, visible=committer.visible, open_bytes=committer.chain.open_bytes)
 
+    async def compression(self) -> str:
+        """Read the log's current compression option. Raises: NotFound, Unavailable."""
+        return (await self._read()).options.compression
+
     async def trim(self, before: int, *, ignoring: Callable[[str], bool]) -> int:
         """Trim up to ``before`` or the lowest cursor, and return the trim point.
 

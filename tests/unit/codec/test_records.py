@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -25,6 +26,8 @@ from woodpecker.codec import records
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.streaming.codec import records as stream_records
+from woodpecker.streaming.core.records import CheckpointsRecord
 
 DECODERS: dict[str, Callable[..., Any]] = {
     "manifest": records.decode_manifest,
@@ -35,6 +38,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
+    "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
 }
 BARE = Manifest(name="x", log_id=LOG_ID, created_at_ms=1)
 

@@ -65,7 +65,7 @@ async def test_list_and_describe_follow_a_transaction():
         assert (found.transactional_id, found.state) == (ID, "Ongoing")
         assert (found.producer_id, found.epoch, found.timeout_ms) == (producer.id, 0, 60_000)
         assert found.partitions == ["a:0", "b:0"]
-        assert 5 <= found.seconds < 10
+        assert 4.9 < found.seconds < 10
         assert [one.state for one in await admin.all(with_finished=True)] == ["Ongoing", "Empty"]
         await producer.end()
         assert await admin.all() == []

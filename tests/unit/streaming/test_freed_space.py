@@ -57,7 +57,8 @@ async def take(channel, name, count):
     async with channel.subscribe(name) as subscription:
         messages = [await anext(subscription) for _ in range(count)]
         await subscription.ack_through(messages[-1])
-        await asyncio.sleep(1)
+        # The node reports once a second that nothing follows, which moves the cursor past the batch.
+        await asyncio.sleep(3)
     return [int(one.payload) for one in messages]
 
 

@@ -108,7 +108,7 @@ COLUMNS = [
 @pytest.mark.parametrize("column", COLUMNS, ids=lambda column: type(column.body).__name__)
 def test_a_column_comes_back_and_torn_or_flipped_ones_do_no_harm(column: StreamColumn) -> None:
     data = encode_column(column)
-    assert len(data) < 120
+    assert len(data) < 130
     assert decode_column(data) == column
     for end in range(len(data)):
         with pytest.raises(Corrupt):

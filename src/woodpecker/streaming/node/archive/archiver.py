@@ -8,6 +8,7 @@ import re
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from woodpecker.client.space import LogSpace
 from woodpecker.codec.compression import code_of
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.names import Counter
@@ -76,7 +77,7 @@ class Archiver:
         if self._goal is None:
             return
         await leader.settled()
-        leader.archive.compression = code_of((await leader.log.options()).compression)
+        leader.archive.compression = code_of(await LogSpace(leader.writer).compression())
         until_ms = runtime.monotonic_ms() + leader.settings.archive_interval_ms
         while self._goal is not None and runtime.monotonic_ms() < until_ms:
             async with leader.context.archive_budget.copying:
