@@ -180,7 +180,7 @@ class BatchFetcher:
         count = delivered(body, meta.count)
         if column.offset >= found.end:
             return False
-        if found.is_committed and isinstance(body, TxnRecords) and self._is_aborted(meta):
+        if type(body) is TxnRecords and found.is_committed and self._is_aborted(meta):
             found.skip_to(column.offset + count)
             return True
         if isinstance(body, Records):

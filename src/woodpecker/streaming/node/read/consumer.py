@@ -202,7 +202,7 @@ class Consumer:
         if isinstance(content, Ephemeral):
             self._take_ephemeral(content)
         elif content is not None:
-            if not isinstance(content.meta.column.body, TxnRecords):
+            if type(content.meta.column.body) is not TxnRecords:
                 self._take(content)
                 return True
             visibility = self._judge(content.meta)
