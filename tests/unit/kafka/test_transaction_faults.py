@@ -337,6 +337,36 @@ async def test_after_a_restore_a_producer_finishes_its_transaction_but_opens_no_
 
 
 @on_virtual_time
+async def test_after_a_restore_a_later_commit_does_not_show_an_aborted_transaction(
+    tmp_path, monkeypatch
+):
+    async def abort_and_commit_the_next():
+        assert not await producer.end(commit=False)
+        await producer.write(b"next", 2)
+        assert not await producer.end()
+
+    async with a_cluster() as cluster:
+        # The coordinator's log is copied after that of topic a, and before the completion is written.
+        producer = await a_producer(cluster, name_at(2, "id"))
+        await producer.write(b"aborted", 1)
+        new = await restored(cluster, tmp_path, monkeypatch, "p1", abort_and_commit_the_next)
+    async with new:
+        fold = await new.fold("p1")
+        await new.until(lambda: not fold.open_txns)
+        assert (await new.committed("a"), await new.committed("b")) == ([], [b"next"])
+
+
+@on_virtual_time
+async def test_a_transaction_times_out_although_the_ticks_are_far_ahead_of_the_clock():
+    async with a_cluster() as cluster:
+        producer = await a_producer(cluster, timeout_ms=10_000)
+        cluster.brokers["n0"].site.runtime.clock_jump_us = -3_600_000_000
+        assert not await producer.add("b")
+        await cluster.runtime.sleep_ms(15_000)
+        assert await producer.end() is Error.PRODUCER_FENCED
+
+
+@on_virtual_time
 async def test_a_coordinator_whose_log_has_lost_its_end_issues_new_producer_ids():
     async with a_cluster() as cluster:
         producer = await a_producer(cluster)

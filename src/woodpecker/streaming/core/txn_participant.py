@@ -5,7 +5,7 @@
 - [C70] A write belongs to the producer's open transaction, or has a number above that of the
   producer's last marker. The marker can overtake the coordinator's answer.
 - [C72] A marker for a transaction that is already closed writes nothing. A replaced coordinator can
-  only repeat a true outcome, so it needs no fencing.
+  only repeat a true outcome, so it needs no fencing. A marker commits only its own transaction.
 - [C75] A participant aborts an open transaction that its coordinator, with a proof of ownership,
   has neither open nor awaiting markers. Such transactions are left by a restore.
 """
@@ -105,6 +105,8 @@ def marker_for(
     closed = fold.closed_txns.get((target, producer))
     if (txn is not None and number < txn.number) or (closed and number <= closed.number):
         return None
+    # After a restore an earlier transaction may be open here, and that one may have been aborted.
+    is_commit = is_commit and (txn is None or txn.number == number)
     if isinstance(target, str):
         return GroupMarker(group=target, producer=producer, number=number, is_commit=is_commit)
     if target not in fold.offsets:

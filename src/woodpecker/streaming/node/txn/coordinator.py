@@ -173,7 +173,7 @@ class TxnCoordinator:
         if isinstance(record, TxnDecision):
             outcome = "committed" if record.is_commit else "aborted"
         elif isinstance(record, TxnEpoch) and before is not None and before.phase is Phase.OPEN:
-            is_overdue = rules.is_overdue(before, self.leader.sequencer.age_clock_us)
+            is_overdue = rules.is_overdue(before, self.leader.sequencer.next_tick)
             outcome = "timed_out" if is_overdue else "fenced"
         else:
             return
@@ -256,7 +256,8 @@ class TxnCoordinator:
             await self.leader.runtime.sleep_ms(SWEEP_MS)
             # If the log has no room, the next round tries again.
             with suppress(Refused):
-                self._sweep_once(self.leader.sequencer.age_clock_us)
+                # A transaction's start is a tick, and ticks can be hours ahead of the wall clock.
+                self._sweep_once(self.leader.sequencer.next_tick)
         self._is_sweeping = False
 
     def _sweep_once(self, now_us: int) -> None:
