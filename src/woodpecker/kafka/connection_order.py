@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from hashlib import blake2b
 
 from woodpecker.streaming.core.txn_coordinator import Holder, is_abandoned
 
@@ -17,11 +18,13 @@ class ConnectionOrder:
     """
 
     def __init__(self) -> None:
-        self._newest = OrderedDict[tuple[str, str], tuple[int, int, int]]()
+        self._newest = OrderedDict[bytes, tuple[int, int, int]]()
 
     def admit(self, who: Holder, connection: int, group: str = "") -> bool:
         """Return whether a request may be carried out, and if so, remember its connection."""
-        key = who.transactional_id, group
+        # Refused requests are remembered too, and their names could take gigabytes.
+        names = f"{len(group)} {group}{who.transactional_id}"
+        key = blake2b(names.encode(), digest_size=16).digest()
         newest = self._newest.get(key)
         if is_abandoned(newest, who, connection):
             return False

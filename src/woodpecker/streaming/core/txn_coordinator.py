@@ -40,6 +40,7 @@ ID_MAX_BYTES = 1_024
 KEPT_US = 7 * 24 * 3_600_000_000  # for an id without an unfinished transaction
 IDS_MAX = 65_536  # in one log
 PARTICIPANT_BYTES = 24  # at most, without its strings
+GROUPS_MAX_BYTES = 1 << 20  # in one transaction, because one request may have to name them all
 NEEDS_UPGRADE = (
     "Kafka's transactions need feature level 3: upgrade all members, then run "
     "`woodpecker cluster upgrade`"
@@ -109,7 +110,11 @@ def add_participants(
     if row.phase is not Phase.OPEN and (row.log_id != log_id or row.epoch > LAST_EPOCH):
         return _unknown(who)
     known = set(row.participants)
-    return _additions(who, [one for one in dict.fromkeys(participants) if one not in known])
+    new = [one for one in dict.fromkeys(participants) if one not in known]
+    if sum(_size_of(one) for one in (*known, *new) if not one.vcid) > GROUPS_MAX_BYTES:
+        text = f"the names of a transaction's groups may take {GROUPS_MAX_BYTES} bytes together"
+        return Refusal(kind=ErrorCode.INVALID, message=text)
+    return _additions(who, new)
 
 
 def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool) -> Decision:
@@ -212,8 +217,12 @@ def concurrent(who: Holder) -> Refusal:
 
 def _additions(who: Holder, new: Sequence[Participant]) -> Sequence[IdRecord]:
     """Return records that add the participants and each fit into a stream column."""
-    parts = in_parts(new, lambda one: PARTICIPANT_BYTES + len(f"{one.pchannel}{one.name}".encode()))
+    parts = in_parts(new, _size_of)
     return [TxnAdd(transactional_id=who.transactional_id, participants=part) for part in parts]
+
+
+def _size_of(participant: Participant) -> int:
+    return PARTICIPANT_BYTES + len(f"{participant.pchannel}{participant.name}".encode())
 
 
 def _not_holder(row: TransactionalId, who: Holder) -> Refusal | None:

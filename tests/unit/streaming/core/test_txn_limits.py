@@ -7,6 +7,7 @@ from woodpecker.streaming.core import txn_coordinator, txn_participant
 from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Create, Records, TableLimits, Term, TxnRecords
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_participant import FRESH_US, UNVERIFIED, Verified
 from woodpecker.streaming.core.txn_records import Marker, Participant, TxnAdd, TxnEpoch
@@ -42,6 +43,25 @@ def test_thousands_of_partitions_are_added_in_records_that_fit():
         write(fold, record)
     row = fold.transactional_ids[name]
     assert (row.number, list(row.participants)) == (opened_at, wanted)
+
+
+def test_the_groups_of_a_transaction_are_bounded_so_that_its_markers_can_be_sent():
+    fold, who = a_fold(), Holder("t", 7, 0)
+    register(fold, "t")
+
+    def add(participant):
+        row = fold.transactional_ids["t"]
+        decision = txn_coordinator.add_participants(row, who, [participant], log_id="l")
+        if isinstance(decision, Refusal):
+            return False
+        for record in decision:
+            write(fold, record)
+        return True
+
+    groups = [Participant("p0", f"{number:016000}") for number in range(100)]
+    assert sum(map(add, groups)) == 65
+    assert add(groups[0])
+    assert add(Participant("p0", "a", 1))
 
 
 def test_surplus_ids_are_forgotten_longest_idle_first_unless_they_are_unfinished():

@@ -1,0 +1,17 @@
+"""What a server remembers about the connections of transactional producers."""
+
+from __future__ import annotations
+
+import pickle
+
+from woodpecker.kafka.connection_order import ConnectionOrder
+from woodpecker.streaming.core.txn_coordinator import Holder
+
+
+def test_long_names_take_no_more_memory_than_short_ones():
+    order, who = ConnectionOrder(), Holder("i" * 1_000, 7, 0)
+    groups = [f"{number:016000}" for number in range(100)]
+    assert all(order.admit(who, 2, group) for group in groups)
+    assert not any(order.admit(who, 1, group) for group in groups)
+    assert order.admit(who, 1)
+    assert len(pickle.dumps(order)) < 100 * 100
