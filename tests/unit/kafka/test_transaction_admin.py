@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.unit.kafka.consumer_kit import Consumer
 from tests.unit.kafka.isolation_kit import Transactions
-from tests.unit.kafka.txn_kit import ID, Producer, a_cluster, name_at
+from tests.unit.kafka.txn_kit import GROUP, ID, Producer, a_cluster, name_at
 from tests.unit.streaming.node.test_metrics import Collector
 
 from woodpecker.errors import InvalidRequest, NotFound
@@ -189,3 +190,37 @@ async def test_metrics_show_the_oldest_transaction_and_count_outcomes():
         assert seen.gauges[Gauge.KAFKA_TXN_OLDEST, "p1"] == 0
         ended = {key[1]: n for key, n in seen.counts.items() if key[0] is Counter.KAFKA_TXN_ENDED}
         assert ended == dict.fromkeys(("committed", "aborted", "fenced", "timed_out"), 1)
+
+
+@on_virtual_time
+async def test_a_channel_with_a_colon_in_its_name_is_described_as_it_was_added():
+    async with a_cluster() as cluster:
+        await cluster.create("db:main", "p1")
+        producer = Producer(cluster)
+        await producer.init()
+        assert not await producer.add("db:main")
+        request = api.DescribeTransactionsRequest(transactional_ids=[ID])
+        (found,) = (await cluster.brokers["n0"].connect().ask(request)).transaction_states
+        assert [(one.topic, one.partitions) for one in found.topics] == [("db:main", [0])]
+
+
+@on_virtual_time
+async def test_offsets_in_a_transaction_do_not_open_a_running_group_that_is_hidden():
+    def connect(user):
+        wire = broker.connect()
+        wire._connection.session.principal = Principal(who=Who(user=user))
+        return wire
+
+    async with a_cluster() as cluster:
+        producer = Producer(cluster)
+        await producer.init()
+        assert not await producer.add_group()
+        lee = [users.make_grant("read", "a"), users.make_grant("write", ID)]
+        rules = users.with_user(Rules(), "lee", grants=lee)
+        rules = users.with_user(rules, "pay", grants=[users.make_grant("read", "b")])
+        broker = cluster.brokers["n3"]
+        broker.member.authorizer.follow(rules)
+        await Consumer(connect("pay"), "pay", ["b"], GROUP).heartbeat()
+        producer.wires[broker], producer.is_patient = connect("lee"), False
+        # With an offset in a topic of lee's, the group would let lee see it and join it.
+        assert await producer.send_offset(1) is Error.GROUP_AUTHORIZATION_FAILED

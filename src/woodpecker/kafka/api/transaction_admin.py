@@ -16,7 +16,7 @@ from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.txn_ports import ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.access import Right, possible_topic
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 
 # The states by phase, and by whether the outcome is a commit.
@@ -94,9 +94,11 @@ def _described(
         return wire.DescribedTransaction(transactional_id=name, error_code=error)
     topics: dict[str, list[int]] = {}
     for participant in row.participants:
-        topic, _, index = participant.name.partition(":")
+        # A native channel can have a colon in its name without being a partition.
+        topic = possible_topic(participant.name) or participant.name
         if participant.vcid and _sees(context, topic):
-            topics.setdefault(topic, []).append(int(index or 0))
+            index = int(participant.name[len(topic) + 1 :] or 0)
+            topics.setdefault(topic, []).append(index)
     return wire.DescribedTransaction(
         transactional_id=name,
         transaction_state=_state_of(row),

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
+from woodpecker.kafka.api.group_access import check_newcomer
 from woodpecker.kafka.api.login import check, check_group, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import HangUp
@@ -207,6 +208,8 @@ async def commit_offsets(
         transactions = await transactions_for(context, request.transactional_id)
         _check_group(context, request.group_id)
         offsets, errors, _ = await offsets_to_commit(context, request.topics)
+        # This commit needs no member, and an offset in the user's own topic would unhide the group.
+        await check_newcomer(context, request.group_id, request.member_id)
         error = await _commit(context, transactions, request, offsets) if offsets else Error.NONE
     except Refused as refused:
         error = txn_error_of(context, request.transactional_id, refused)
