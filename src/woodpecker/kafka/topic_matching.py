@@ -12,7 +12,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.group_members import MatchedTopic
 
-# A lookup reads one record from the store for each topic, so larger results are kept for longer.
+# A lookup reads one record from the store for each topic that it examines, and a pattern examines
+# them all. So the more it has examined, the longer its result is kept.
 KEPT_MIN_MS, KEPT_MS_PER_TOPIC, KEPT_MAX_MS = 2_000, 100, 300_000
 PATTERN_MEMORY_BYTES = 1 << 20
 
@@ -43,9 +44,15 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     return lambda name: compiled.fullmatch(name) is not None
 
 
+@dataclass(frozen=True, slots=True)
+class _Found:
+    topics: Sequence[MatchedTopic]
+    examined: int
+
+
 @dataclass(slots=True)
 class _Lookup:
-    task: asyncio.Task[Sequence[MatchedTopic] | Refused]
+    task: asyncio.Task[_Found | Refused]
     started_ms: float
 
     def is_expired(self, now_ms: float) -> bool:
@@ -54,7 +61,7 @@ class _Lookup:
         if self.task.cancelled() or self.task.exception() is not None:
             return True
         found = self.task.result()
-        count = 0 if isinstance(found, Refused) else len(found)
+        count = 0 if isinstance(found, Refused) else found.examined
         kept_ms = min(max(KEPT_MIN_MS, KEPT_MS_PER_TOPIC * count), KEPT_MAX_MS)
         return now_ms >= self.started_ms + kept_ms
 
@@ -95,19 +102,19 @@ class TopicMatcher:
         found = await asyncio.shield(known.task)
         if isinstance(found, Refused):
             raise Refused(found.reason, found.message)
-        return found
+        return found.topics
 
 
-async def _look_up(
-    names: tuple[str, ...], pattern: str, topics: Topics
-) -> Sequence[MatchedTopic] | Refused:
+async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | Refused:
     """Return a refusal instead of raising it, because nobody may be waiting any more."""
     try:
         if pattern:
-            matches, named = matcher(pattern), set(names)
-            found = [one for one in await topics.list() if one.name in named or matches(one.name)]
+            matches, named, listed = matcher(pattern), set(names), await topics.list()
+            found = [one for one in listed if one.name in named or matches(one.name)]
+            examined = len(listed)
         else:
-            found = list(await topics.find(names))
+            found, examined = list(await topics.find(names)), len(names)
     except Refused as refused:
         return refused
-    return sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
+    matched = sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
+    return _Found(matched, examined)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from dataclasses import replace
 
 import pytest
 from tests.unit.kafka.consumer_kit import Consumer, described, settle
@@ -11,7 +12,7 @@ from tests.unit.kafka.service_kit import a_service, a_store, service_on
 from tests.unit.kafka.test_large_groups import join
 from tests.unit.kafka.test_permissions import two_users
 
-from woodpecker.kafka import topic_matching
+from woodpecker.kafka import coordinator, topic_matching
 from woodpecker.kafka.backend import groups as backend
 from woodpecker.kafka.groups import consumer as rules
 from woodpecker.kafka.groups.subscriptions import topics_in
@@ -312,3 +313,34 @@ async def test_a_user_gets_neither_hidden_topics_nor_hidden_groups():
         asked = [topics_api.MetadataTopic(topic_id=one, name=None) for one in pay.owned]
         (found,) = (await lee.client.ask(topics_api.MetadataRequest(topics=asked), 12)).topics
         assert (found.name, found.error_code) == (None, Error.UNKNOWN_TOPIC_ID)
+
+
+@pytest.mark.parametrize("kind", ["names", "pattern"])
+@on_virtual_time
+async def test_a_costly_lookup_is_repeated_rarely_even_if_it_finds_little(kind, monkeypatch):
+    pytest.importorskip("re2", reason="needs RE2: pip install google-re2")
+    async with a_service() as service:
+        await service.connect().create("t")
+        (topic,), lookups = await service.context.topics.list(), []
+        others = [replace(topic, name=f"other{number}") for number in range(1_000)]
+
+        async def look_up(*names):
+            lookups.append(names)
+            return [topic] if names else [topic, *others]
+
+        monkeypatch.setattr(service.context.topics, "find" if kind == "names" else "list", look_up)
+        names = ["t", *(one.name for one in others)] if kind == "names" else ()
+        pattern = "t" if kind == "pattern" else None
+        a = Consumer(service.connect(), "a", names, subscribed_topic_regex=pattern)
+        await keep_alive(service, 30, a)
+        assert (a.indexes, len(lookups)) == ([0], 1)
+
+
+@on_virtual_time
+async def test_checking_a_users_join_does_not_convert_the_whole_group(monkeypatch):
+    converted, convert = [], coordinator.as_classic
+    monkeypatch.setattr(coordinator, "as_classic", lambda one: converted.append(1) or convert(one))
+    async with two_users() as (_, connect, _):
+        for number in range(5):
+            await Consumer(connect("pay"), f"m{number}", ["pay"]).heartbeat()
+        assert not converted

@@ -98,7 +98,11 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
         Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER or LEADER_NOT_AVAILABLE.
     """
     running = context.coordinator.find(name)
-    if member_id in running.consumers.members or is_readable(context, "*"):
+    consumers = running.consumers.members
+    if member_id in consumers or is_readable(context, "*"):
+        return
+    # Showing such a group as a classic one would take a pass over all members for each join.
+    if any(is_readable(context, topic[0]) for one in consumers.values() for topic in one.topics):
         return
     group = running.group
     if not group.members or member_id in group.members:
