@@ -362,7 +362,7 @@ async def test_a_transaction_times_out_although_the_ticks_are_far_ahead_of_the_c
         producer = await a_producer(cluster, timeout_ms=10_000)
         cluster.brokers["n0"].site.runtime.clock_jump_us = -3_600_000_000
         assert not await producer.add("b")
-        await cluster.runtime.sleep_ms(15_000)
+        await cluster.runtime.sleep_ms(20_000)
         assert await producer.end() is Error.PRODUCER_FENCED
 
 

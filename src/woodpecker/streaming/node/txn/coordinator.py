@@ -173,7 +173,7 @@ class TxnCoordinator:
         if isinstance(record, TxnDecision):
             outcome = "committed" if record.is_commit else "aborted"
         elif isinstance(record, TxnEpoch) and before is not None and before.phase is Phase.OPEN:
-            is_overdue = rules.is_overdue(before, self.leader.sequencer.next_tick)
+            is_overdue = rules.is_overdue(before, self._now_us())
             outcome = "timed_out" if is_overdue else "fenced"
         else:
             return
@@ -256,9 +256,17 @@ class TxnCoordinator:
             await self.leader.runtime.sleep_ms(SWEEP_MS)
             # If the log has no room, the next round tries again.
             with suppress(Refused):
-                # A transaction's start is a tick, and ticks can be hours ahead of the wall clock.
-                self._sweep_once(self.leader.sequencer.next_tick)
+                self._sweep_once(self._now_us())
         self._is_sweeping = False
+
+    def _now_us(self) -> int:
+        """Return the time by which transactions time out.
+
+        Their starts are ticks, which can be hours ahead of the wall clock. A takeover moves the
+        ticks forward by up to one step, and that must not shorten a timeout.
+        """
+        sequencer = self.leader.sequencer
+        return max(sequencer.age_clock_us, sequencer.next_tick - self.leader.settings.tick_step_us)
 
     def _sweep_once(self, now_us: int) -> None:
         for name in list(self._unfinished):
