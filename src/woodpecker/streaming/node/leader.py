@@ -39,6 +39,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
@@ -144,14 +145,14 @@ class PchannelLeader:
         self.slices = Slices(self.archive, fold, runtime, context.budget, self.prove)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
+        self.holds = HoldChanges()
         self.listeners = TailListeners()
         self.rate = RateState()
         self.counts = Counts(context.observer, name, self.runtime)
         self.consumers = 0  # on all streams, including consumers that are still starting
         self.reading = 0  # consumers that read from the log instead of the tail buffer
         self.written_bytes = 0  # acknowledged since this leader started
-        # For each vcid, how many times its settings may have changed.
-        self.reconfigured: dict[int, int] = {}
+        self.reconfigured: dict[int, int] = {}  # by vcid, how often its settings may have changed
         self._first_steps = IdleSteps(step_us=settings.tick_step_us, most_us=settings.tick_ahead_us)
         self._steps = self._first_steps
         self._streams: dict[int, Connected] = {}

@@ -9,6 +9,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
@@ -29,6 +30,7 @@ class Serving(Protocol):
     runs: Runs
     slices: Slices
     isolation: Isolation
+    holds: HoldChanges
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.expiry import stored_bytes
 from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.node.archive import copying
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -291,3 +292,22 @@ async def test_an_idle_log_follows_the_level_and_numbers_its_history(small):
         assert await archived(member) == [(end - 3, b"a"), (end - 2, b"b"), (end - 1, b"c")]
         assert await archived(member, OTHER) == [(fold.offsets[OTHER].next - 1, b"other")]
         assert start_of(member) == (0, end - 3)
+
+
+@on_virtual_time
+async def test_transactions_that_straddle_a_round_share_one_more_read_of_the_log(monkeypatch):
+    reads, batches_of = [], copying.batches_of
+    monkeypatch.setattr(copying, "batches_of", lambda *a: reads.append(a) or batches_of(*a))
+    async with shared_log() as (_, member, producing):
+        for number in range(6):
+            await producing.put(b"%d begins" % number, txn_number=number, begin=True)
+        await producing.put(b"plain")
+        await copied(member)
+        reads.clear()
+        await producing.put(txn_number=5, abort=True)
+        for number in range(5):
+            await producing.put(b"%d ends" % number, txn_number=number, commit=True)
+        await copied(member)
+        whole = [b"%d %s" % (number, part) for number in range(5) for part in (b"begins", b"ends")]
+        assert await archived(member) == list(enumerate([b"plain", *whole]))
+        assert len(reads) == 2

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncGenerator, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
 
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
 from woodpecker.streaming.core.assembly import Assembly
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.offsets import delivered, newest_of
 from woodpecker.streaming.core.values import Position
@@ -126,9 +126,15 @@ class OpenTransactions:
     """Holds the batches of native transactions until a round reaches their commit.
 
     A transaction that began before the round, or that does not fit into memory, is read again.
+
+    Args:
+        follows: says whether the round passes on all batches of a channel from a seq on.
     """
 
-    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+    def __init__(
+        self, leader: PchannelLeader, pace: Pace, follows: Callable[[int, int], bool]
+    ) -> None:
+        self._follows = follows
         self._leader = leader
         self._pace = pace
         self._held: dict[int, list[LogBatch]] = {}
@@ -179,11 +185,33 @@ class OpenTransactions:
         return _native(TRANSACTION, batch.meta, offset, whole_of(delivery).messages, size_bytes)
 
     async def _read_again(self, txn: int, end: int) -> list[LogBatch]:
-        found = []
-        async with aclosing(batches_of(self._leader, self._pace, txn, end)) as steps:
-            async for step in steps:
-                for batch in step:
-                    body = batch.meta.column.body
-                    if isinstance(body, Data) and body.txn == txn:
-                        found.append(LogBatch(batch.meta, batch.size_bytes, batch.messages))
+        """Return a transaction's batches, and hold those of the others that are open at ``end``.
+
+        Otherwise the same part of the log would be read once for each transaction in it.
+        """
+        found: list[LogBatch] = []
+        others: set[int] = set()
+        try:
+            async with aclosing(batches_of(self._leader, self._pace, txn, end)) as steps:
+                async for step in steps:
+                    for batch in step:
+                        body = batch.meta.column.body
+                        if isinstance(body, Data) and body.txn == txn:
+                            found.append(LogBatch(batch.meta, batch.size_bytes, batch.messages))
+                        else:
+                            self._add_other(batch, end, others)
+        except OutOfRange:
+            for other in others:
+                self.drop(other)
+            raise
         return found
+
+    def _add_other(self, batch: LogBatch, end: int, others: set[int]) -> None:
+        vcid, body = batch.meta.column.vcid, batch.meta.column.body
+        if isinstance(body, AbortTxn) and body.txn in others:
+            self.drop(body.txn)
+        elif isinstance(body, Data) and body.txn >= 0:
+            if body.begin and body.txn not in self._held and self._follows(vcid, end):
+                others.add(body.txn)
+            if body.txn in others:
+                self.add(batch, body)

@@ -88,7 +88,7 @@ class Round:
         self._starts = starts
         self._pace = pace
         self._goal = goal
-        self._transactions = copying.OpenTransactions(leader, pace)
+        self._transactions = copying.OpenTransactions(leader, pace, self._follows)
         self._channels: dict[int, _Channel] = {}
         self._room_bytes = leader.settings.archive_object_bytes
         self._earliest = 0
@@ -127,6 +127,7 @@ class Round:
 
     async def _choose_channels(self) -> None:
         leader, fold = self._leader, self._fold
+        spared, self._starts.spared = self._starts.spared, set()
         self._pace.start()
         for number, vcid in enumerate(self._goal.offsets, 1):
             if number % CHANNELS_A_STEP == 0:
@@ -145,7 +146,7 @@ class Round:
                     offset=archive.end_offset,
                     slice_bytes=slice_bytes_of(fold, vcid, leader.settings),
                     limits=limits_of(fold, vcid),
-                    expiry=self._starts.unchecked(vcid),
+                    expiry=Expiry() if vcid in spared else self._starts.unchecked(vcid),
                 )
 
     async def _find_beginnings(self) -> None:
@@ -201,6 +202,11 @@ class Round:
                     if channel is not None and channel.begin <= meta.seq and channel.stop is None:
                         await self._take(channel, batch)
         return goal.seq, goal.low
+
+    def _follows(self, vcid: int, seq: int) -> bool:
+        """Return whether ``_take`` gets every batch of a channel from ``seq`` to its limit."""
+        channel = self._channels.get(vcid)
+        return channel is not None and channel.begin <= seq and channel.stop is None
 
     async def _take(self, channel: _Channel, batch: LogBatch) -> None:
         meta = batch.meta
@@ -291,6 +297,9 @@ class Round:
             if end_seq <= channel.begin and channel.cut is None:
                 continue
             if channel.cut is not None:
+                if channel.is_checked and self._starts.passes_new_hold(vcid, channel.cut):
+                    self._starts.spared.add(vcid)
+                    continue
                 self._starts.raise_to(vcid, channel.cut)
             end_seq = max(end_seq, channel.begin)
             changes.append(

@@ -10,6 +10,8 @@ subscription stands, and the cursor's position never moves back, since that plac
 
 from __future__ import annotations
 
+from contextlib import ExitStack, nullcontext
+
 from woodpecker import Cursor, Log
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.streaming import requests
@@ -30,21 +32,27 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
     Raises: Refused, WoodpeckerError.
     """
     await channel_of(serving, request.vcid)
-    name = _name(request.vcid, request.cursor)
     if not request.attach:
         return _state(request, _record_of(await _find(serving.log, request)))
-    start = None
+    with ExitStack() as holds:
+        return await _attach(serving, request, holds)
+
+
+async def _attach(
+    serving: Serving, request: requests.OpenCursor, holds: ExitStack
+) -> requests.CursorState:
+    name, start = _name(request.vcid, request.cursor), None
     for _ in range(TRIES):
         try:
             cursor = await serving.log.cursor(name, create=False)
         except NotFound:
-            start = start or await _start_of(serving, request)
+            start = start or await _held_start(serving, request, holds)
             place = "earliest" if is_archived(serving.sequencer.fold) else start.low
             cursor = await serving.log.cursor(name, start=place)
         found = _record_of(cursor) if cursor.data else None
         # A cursor without data was created by a request that failed before it wrote the record.
         if found is None and start is None:
-            start = await _start_of(serving, request)
+            start = await _held_start(serving, request, holds)
         wanted = attached(
             found,
             start=start or Position(0),  # ignored if the record exists
@@ -54,7 +62,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
         )
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
-        if wanted == found or await _write(serving, cursor, wanted):
+        if wanted == found or await _write(serving, request.vcid, cursor, wanted):
             return _state(request, wanted)
     raise _contended(name)
 
@@ -83,8 +91,10 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
         )
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
-        if wanted == found or await _write(serving, cursor, wanted):
-            return _state(request, wanted)
+        hold = serving.holds.placing(request.vcid, wanted.done.seq)
+        with hold if request.reset else nullcontext():
+            if wanted == found or await _write(serving, request.vcid, cursor, wanted):
+                return _state(request, wanted)
     raise _contended(request.cursor)
 
 
@@ -106,11 +116,20 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     except Refused as error:
         if error.refusal.kind is not ErrorCode.NOT_FOUND:
             raise
+    if request.vcid in serving.sequencer.fold.vchannels:
+        serving.holds.changed.add(request.vcid)
     return requests.Done()
 
 
-async def _start_of(serving: Serving, request: requests.OpenCursor) -> Position:
-    return (await begin_of(serving, request.vcid, request.start)).position
+async def _held_start(serving: Serving, request: requests.OpenCursor, holds: ExitStack) -> Position:
+    """Return where a new subscription begins, and keep the channel's start from passing it."""
+    while True:
+        before = (await channel_of(serving, request.vcid)).trim_before
+        start = (await begin_of(serving, request.vcid, request.start)).position
+        after = (await channel_of(serving, request.vcid)).trim_before
+        if after == before or start.seq >= after:
+            holds.enter_context(serving.holds.placing(request.vcid, start.seq))
+            return start
 
 
 _Named = requests.OpenCursor | requests.CommitCursor | requests.DeleteCursor
@@ -124,7 +143,7 @@ async def _find(log: Log, request: _Named) -> Cursor:
         raise Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text)) from error
 
 
-async def _write(serving: Serving, cursor: Cursor, wanted: CursorRecord) -> bool:
+async def _write(serving: Serving, vcid: int, cursor: Cursor, wanted: CursorRecord) -> bool:
     """Write the record, or return False if somebody else changed the cursor first."""
     data, position = encode_cursor(wanted), wanted.low
     if is_archived(serving.sequencer.fold):
@@ -133,6 +152,8 @@ async def _write(serving: Serving, cursor: Cursor, wanted: CursorRecord) -> bool
         await cursor.commit(position, data=data, expect=cursor.data)
     except Conflict:
         return False
+    finally:
+        serving.holds.changed.add(vcid)
     return True
 
 
