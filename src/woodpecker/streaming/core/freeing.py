@@ -5,7 +5,7 @@
 - [C59] The leader trims the log behind the archive, or deletes an object, only if the record that
   allows it is safe. Otherwise a lost buffer would take that record away, and with it the only
   reference to older messages.
-- [C60] The newest checkpoint at or below ``safe`` is kept, and trims behind the archive stop at it.
+- [C60] The newest checkpoint at or below ``safe`` is kept, and from feature level 3 on, trims stop at it.
   The two newest checkpoints usually lie beyond the end of a log that has lost its buffer.
 - [C61] A leader deletes only objects that it or an earlier leader wrote. It cannot know whether a
   later leader has added an object to the fold.
@@ -38,6 +38,12 @@ def reserve_checkpoints(
     upcoming = min((ref for ref in refs if ref.seq > safe), key=_seq_of, default=None)
     wanted = (upcoming, safe_checkpoint(refs, safe))
     return tuple(ref for ref in wanted if ref is not None and ref not in newest)
+
+
+def safe_low(record: CheckpointsRecord, safe: int) -> int:
+    """Return the seq from which the log is needed to open it after a lost buffer [C60]."""
+    base = safe_checkpoint(record.refs, safe)
+    return 0 if base is None else base.low
 
 
 def archive_trim_point(record: CheckpointsRecord, safe: int) -> int:
@@ -95,8 +101,19 @@ class Plan:
     waiting_bytes: int = 0
 
 
-def plan(log: Layout, record: CheckpointsRecord, waiting: Waiting, *, is_archived: bool) -> Plan:
-    """Decide what to do next. A log without an archive is trimmed by ``core/retention.py``."""
+def plan(
+    log: Layout,
+    record: CheckpointsRecord,
+    waiting: Waiting,
+    *,
+    is_archived: bool,
+    has_reserve: bool,
+) -> Plan:
+    """Decide what to do next. A log without an archive is trimmed by ``core/retention.py``.
+
+    Args:
+        has_reserve: the log keeps a safe checkpoint, and no trim passes it [C60].
+    """
     spent = [one for one in log.closed if one.end_seq <= waiting.unneeded]
     free_to = max((one.end_seq for one in spent if one.base_seq < waiting.news_end), default=0)
     # The segments of a page are dropped one by one, so any progress may free some.
@@ -106,8 +123,12 @@ def plan(log: Layout, record: CheckpointsRecord, waiting: Waiting, *, is_archive
     )
     needs_checkpoint = trim_point(record, cursor_lows=(), retention_low=free_to) < free_to
     must_be_safe = waiting.unnamed_at
-    if is_archived and free_to > point:
-        allowing = [ref.seq for ref in record.refs if min(ref.low, ref.copied) >= free_to]
+    if has_reserve and free_to > (point if is_archived else safe_low(record, log.safe)):
+        allowing = [
+            ref.seq
+            for ref in record.refs
+            if ref.low >= free_to and (ref.copied >= free_to or not is_archived)
+        ]
         needs_checkpoint = needs_checkpoint or not allowing
         must_be_safe = max(must_be_safe, min(allowing, default=0))
     spent_entries = min(waiting.unneeded, waiting.news_end, log.tail) - log.open_from

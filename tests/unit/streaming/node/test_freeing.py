@@ -235,3 +235,25 @@ async def test_old_history_is_trimmed_while_it_is_copied_and_keeps_its_offsets(l
         assert await read(cluster, new, 30) == [b"%d" % n for n in range(30)]
         end = new.leader.sequencer.fold.offsets[VCID].next
         assert await archived(new) == [(end - 30 + n, b"%d" % n) for n in range(30)]
+
+
+@on_virtual_time
+async def test_a_log_without_an_archive_is_not_trimmed_past_its_safe_checkpoint():
+    async with one_node(**QUICK) as (cluster, member):
+        await cluster.log.alter(mode="file")
+        member.leader.writer.roll()
+        producing = await produce(cluster, member)
+        first = await producing.put(b"x")
+        member.leader.sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
+        for _ in range(5):
+            last = await producing.put(b"x")
+            await asyncio.sleep(3)
+        await asyncio.sleep(70)
+        assert await cluster.log.earliest() <= first.seq, "nothing is sealed yet"
+        await keep_sealing(cluster)
+        assert (await cluster.log.describe()).segments[0].base_seq > last.seq
+        before = len(member.site.on_metadata.requests)
+        await asyncio.sleep(130)
+        assert [
+            key for _, key in member.site.on_metadata.requests[before:] if "checkp" in key
+        ] == []

@@ -7,28 +7,16 @@ from dataclasses import replace
 
 from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
-from woodpecker.errors import Fenced
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import is_archived, needed_from
 from woodpecker.streaming.core.batch_meta import Limit
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.freeing import Plan, Waiting, is_roll_due, plan
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
-from woodpecker.streaming.node.upkeep.retention import Retention
-
-
-async def layout_of(leader: PchannelLeader) -> Layout:
-    """Read how the leader's log is stored, and end the leader if it has been replaced.
-
-    Raises: Refused (MOVED), WoodpeckerError.
-    """
-    try:
-        return await LogSpace(leader.writer).layout()
-    except Fenced:
-        await leader.prove()
-        raise
+from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 
 
 class Freeing:
@@ -95,7 +83,8 @@ class Freeing:
         waiting = replace(
             waiting, unnamed_at=self._dead.unnamed_at, dead_bytes=self._dead.size_bytes
         )
-        steps = plan(layout, record, waiting, is_archived=has_archive)
+        has_reserve = leader.sequencer.fold.features >= ARCHIVE
+        steps = plan(layout, record, waiting, is_archived=has_archive, has_reserve=has_reserve)
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
         self._roll_if_due(layout, steps)

@@ -7,9 +7,12 @@ from collections.abc import Callable
 
 from woodpecker import Cursor
 from woodpecker.client.space import LogSpace
-from woodpecker.errors import Conflict
+from woodpecker.core.space import Layout
+from woodpecker.errors import Conflict, Fenced
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import is_archived
+from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.freeing import safe_low
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, trim_point
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -20,6 +23,18 @@ from woodpecker.streaming.node.upkeep.ages import AgeCheck
 EVERY_MS = 60_000.0
 
 _log = logging.getLogger("woodpecker.streaming")
+
+
+async def layout_of(leader: PchannelLeader) -> Layout:
+    """Read how the leader's log is stored, and end the leader if it has been replaced.
+
+    Raises: Refused (MOVED), WoodpeckerError.
+    """
+    try:
+        return await LogSpace(leader.writer).layout()
+    except Fenced:
+        await leader.prove()
+        raise
 
 
 class Retention:
@@ -54,6 +69,8 @@ class Retention:
         """Trim whatever may be removed. Raises: Refused, WoodpeckerError: try again later."""
         leader, acked = self._leader, self._leader.sequencer.acked
         most = self._kept_from(acked)
+        # The retention may have been lengthened since this was computed.
+        self.unneeded = min(self.unneeded, most)
         if most <= leader.earliest or not await self._ages_are_valid():
             return
         found = (await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))).record
@@ -61,9 +78,11 @@ class Retention:
         # Wait first, because a channel's trim or deletion could still be lost until it is durable.
         await leader.settled()
         retention_low = await low_at(leader, kept)
-        point = trim_point(
-            found or CheckpointsRecord(), cursor_lows=(), retention_low=retention_low
-        )
+        record = found or CheckpointsRecord()
+        point = trim_point(record, cursor_lows=(), retention_low=retention_low)
+        if point > leader.earliest and leader.sequencer.fold.features >= ARCHIVE:
+            # If this keeps a segment, ``Freeing`` makes a later checkpoint safe and comes back [C60].
+            point = min(point, safe_low(record, (await layout_of(leader)).safe))
         if point > leader.earliest:
             await self.trim(point)
         self.unneeded = retention_low if leader.earliest >= point else leader.earliest

@@ -23,8 +23,8 @@ from woodpecker.streaming.node.upkeep.checkpoints import (
     sweep_checkpoints,
     write_checkpoint,
 )
-from woodpecker.streaming.node.upkeep.freeing import Freeing, layout_of
-from woodpecker.streaming.node.upkeep.retention import Retention
+from woodpecker.streaming.node.upkeep.freeing import Freeing
+from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_of
 
 LOOK_MS = 1000.0
