@@ -222,6 +222,12 @@ class Gauge(Name):
         ("pchannel",),
         "how long the oldest messages have been due for the archive",
     )
+    STREAM_ARCHIVE_DAMAGED = (
+        "stream_archive_damaged_slices",
+        "slices",
+        ("pchannel",),
+        "pieces of the archive that merging or compaction could not read",
+    )
     STREAM_READERS = (
         "stream_readers",
         "consumers",

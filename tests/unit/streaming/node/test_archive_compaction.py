@@ -295,3 +295,21 @@ async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, m
         await until(lambda: not any(one.tombstones_us for one in topic.archive.slices))
         found = await topic.settled(0)
         assert (state_of(found), len(found)) == (state_of(sent), len(state_of(sent)))
+
+
+@on_virtual_time
+async def test_a_damaged_slice_is_counted_and_compaction_resumes_once_it_is_restored():
+    async with a_topic(sweep_interval_ms=10_000) as topic:
+        leader, objects = topic.member.leader, topic.cluster.log.objects
+        await topic.cluster.create(topic.member, OTHER)
+        await topic.native((b"a", b"0"), (b"a", b"1"))
+        await copied(topic.member)
+        (name,) = map(name_of, leader.sequencer.fold.archive_objects.values())
+        data = bytes(await objects.get(name))
+        await objects.delete(name)
+        await topic.set_policy()
+        await asyncio.sleep(SETTLE_S)
+        assert leader.archive.figures.damaged_slices == 1
+        await objects.put(name, data)
+        assert await topic.settled(12) == [(1, b"a", b"1")]
+        assert leader.archive.figures.damaged_slices == 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
@@ -19,8 +18,6 @@ from woodpecker.streaming.node.archive.pace import Pace
 from woodpecker.streaming.node.leader import PchannelLeader
 
 CHANNELS_A_TURN = 50
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +37,6 @@ class Compactor:
     def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
         self._leader = leader
         self._pace = pace
-        self._damaged: set[tuple[int, int]] = set()  # the places of slices that cannot be read
 
     async def run(self) -> None:
         """Compact whatever is due. Raises: WoodpeckerError: try again later."""
@@ -63,7 +59,7 @@ class Compactor:
         self._pace.start()
         for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.items()), 1):
             due = what_is_due(sequencer.fold.archives.of(vcid), policy, sequencer.age_clock_us)
-            if due is not None and self._damaged.isdisjoint(one.place for one in due.to_read):
+            if due is not None and not self._leader.archive.damaged.any_of(due.to_read):
                 jobs.append(_Job(vcid, policy, due))
             if number % CHANNELS_A_TURN == 0:
                 await self._pace.rest()
@@ -83,9 +79,7 @@ class Compactor:
                         return
                     self._pace.start()
         except Damaged as error:
-            name = self._leader.name
-            _log.error("%s: channel %d is no longer compacted: %s", name, job.vcid, error)
-            self._damaged.add(error.place)
+            self._leader.archive.damaged.add(job.vcid, error.place, error)
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kept import size_of
+from woodpecker.streaming.node.archive.damage import DamagedSlices
 
 COUNT_EVERY_MS = 5_000.0  # counting looks at every object and every channel that is being written
 
@@ -19,10 +20,12 @@ class ArchiveFigures:
         stored_bytes: the size of the objects that the fold lists.
         dead_bytes: the part of them that no slice uses any more.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
+        damaged_slices: the number of slices that merging or compaction could not read.
     """
 
-    def __init__(self, fold: Fold, runtime: Runtime) -> None:
-        self.stored_bytes = self.dead_bytes = self.backlog_bytes = 0
+    def __init__(self, fold: Fold, runtime: Runtime, damaged: DamagedSlices) -> None:
+        self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
+        self._damaged = damaged
         self._fold = fold
         self._runtime = runtime
         self._counted = (-1, float("-inf"))  # the fold's seq and the time
@@ -46,6 +49,7 @@ class ArchiveFigures:
         """Update the sizes, unless nothing has changed or they were counted a moment ago."""
         fold, now_ms = self._fold, self._runtime.monotonic_ms()
         seq, counted_ms = self._counted
+        self.damaged_slices = self._damaged.count()
         if seq == fold.next_seq or now_ms < counted_ms + COUNT_EVERY_MS or not is_archived(fold):
             return
         self._counted = fold.next_seq, now_ms

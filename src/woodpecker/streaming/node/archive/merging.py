@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -17,8 +16,6 @@ from woodpecker.streaming.core.merging import is_worth_rewriting, merges_of, sha
 from woodpecker.streaming.node.archive.pace import Pace
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +38,6 @@ class Merger:
         self._pace = pace
         # For each channel, the slices in which nothing was left to merge.
         self._settled: dict[int, tuple[Slice, ...]] = {}
-        self._damaged: set[tuple[int, int]] = set()  # the places of slices that cannot be read
 
     async def run(self) -> None:
         """Merge and rewrite whatever is due. Raises: WoodpeckerError: try again later."""
@@ -82,7 +78,7 @@ class Merger:
         by_vcid: dict[int, list[_Job]] = {}
         sizes: Counter[int] = Counter()
         for job in jobs:
-            if self._damaged.isdisjoint(one.place for one in job.old):
+            if not leader.archive.damaged.any_of(job.old):
                 by_vcid.setdefault(job.vcid, []).append(job)
                 sizes[job.vcid] += job.size_bytes
         fold, settings = leader.sequencer.fold, leader.settings
@@ -101,8 +97,11 @@ class Merger:
         with store.new_object() as new:
             changes = []
             for job in jobs:
-                # A slice that is missing has expired meanwhile, or is lost, which readers report.
-                if all(one.place in found for one in job.old):
+                missing = [one for one in job.old if one.place not in found]
+                for one in missing:
+                    # This ignores a slice that has expired meanwhile.
+                    store.damaged.add(job.vcid, one.place, f"{store.where(one)} is missing")
+                if not missing:
                     changes += await self._replacement(job, found, new)
             found.clear()
             await store.write(new)
@@ -124,8 +123,7 @@ class Merger:
                             writer.add(entry)
                     await self._pace.rest()
             except Corrupt as error:
-                _log.error("%s: a damaged slice stays where it is: %s", self._leader.name, error)
-                self._damaged.add(one.place)
+                store.damaged.add(job.vcid, one.place, error)
                 return []
         if len(job.old) == 1:
             made = new.add_copy(job.old[0], found[job.old[0].place])

@@ -41,6 +41,7 @@ from woodpecker.streaming.core.archive_records import (
     Replacement,
     Slice,
 )
+from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
@@ -107,7 +108,8 @@ class ArchiveStore:
         self.written: list[ArchiveObject] = []
         self.compression = NONE
         self.written_bytes = 0
-        self.figures = ArchiveFigures(sequencer.fold, runtime)
+        self.damaged = DamagedSlices(log.name, sequencer.fold, runtime, settings.sweep_interval_ms)
+        self.figures = ArchiveFigures(sequencer.fold, runtime, self.damaged)
         self._name = log.name
         self._objects = log.objects
         self._sequencer = sequencer

@@ -110,6 +110,7 @@ class Counts:
             (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
+            (Gauge.STREAM_ARCHIVE_DAMAGED, figures and figures.damaged_slices),
         ):
             self._observer.gauge(name, value or 0, pchannel=self._pchannel)
         if written_bytes > self._archived:

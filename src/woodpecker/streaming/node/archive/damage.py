@@ -1,0 +1,53 @@
+"""Remembers the slices that merging or compaction could not read."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.fold import Fold
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class DamagedSlices:
+    """The damaged slices of one log. Each is tried again after a while, as it may be restored."""
+
+    def __init__(self, name: str, fold: Fold, runtime: Runtime, retry_ms: float) -> None:
+        self._name = name
+        self._fold = fold
+        self._runtime = runtime
+        self._retry_ms = retry_ms
+        self._found: dict[tuple[int, int], tuple[int, float]] = {}  # vcid and retry time, by place
+
+    def add(self, vcid: int, place: tuple[int, int], error: object) -> None:
+        """Note and log that a slice cannot be read, unless it is no longer listed."""
+        if self._is_listed(vcid, place):
+            self._found[place] = vcid, self._runtime.monotonic_ms() + self._retry_ms
+            _log.error(
+                "%s: channel %d is no longer compacted or merged across a damaged slice; see "
+                "`woodpecker channel verify`: %s",
+                self._name, vcid, error,
+            )  # fmt: skip
+
+    def any_of(self, slices: Iterable[Slice]) -> bool:
+        """Return whether one of these slices should be left alone for now."""
+        now_ms, found = self._runtime.monotonic_ms(), self._found
+        return bool(found) and any(
+            one.place in found and now_ms < found[one.place][1] for one in slices
+        )
+
+    def count(self) -> int:
+        """Return their number, after forgetting those that are gone or have not failed again."""
+        oldest_ms = self._runtime.monotonic_ms() - self._retry_ms
+        self._found = {
+            place: (vcid, retry_ms)
+            for place, (vcid, retry_ms) in self._found.items()
+            if retry_ms > oldest_ms and self._is_listed(vcid, place)
+        }
+        return len(self._found)
+
+    def _is_listed(self, vcid: int, place: tuple[int, int]) -> bool:
+        return self._fold.archives.of(vcid).find((place,)) is not None
