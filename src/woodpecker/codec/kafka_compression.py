@@ -24,7 +24,7 @@ HOW_TO_GET = (
 # The framing of snappy-java is this magic, two versions, and then blocks with their lengths.
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = 16
-_XERIAL_BLOCK_BYTES = 32 << 10
+_STEP_BYTES = 32 << 10  # this is also the size of a block of snappy-java
 
 
 try:
@@ -128,32 +128,53 @@ CODECS: tuple[Callable[[bytes, int], bytes], ...] = (
 )
 
 
-def compress(codec: int, plain: bytes | bytearray) -> bytes:
-    """Compress the records of a batch in the form that Java's producer uses.
+def compressing(codec: int, plain: bytes | bytearray) -> Iterator[bytes]:
+    """Compress the records of a batch in the form that Java's producer uses, one part at a time.
+
+    A part takes a few milliseconds at most, and may be empty.
 
     Raises:
         Corrupt: The codec is snappy and the ``kafka`` extra is not installed.
     """
-    return _COMPRESSORS[codec](plain)
+    pieces = (bytes(plain[at : at + _STEP_BYTES]) for at in range(0, len(plain), _STEP_BYTES))
+    return _COMPRESSORS[codec](pieces, len(plain))
 
 
-def _to_snappy(plain: bytes | bytearray) -> bytes:
+def _to_gzip(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
+    compressor = zlib.compressobj(wbits=31)
+    yield from map(compressor.compress, pieces)
+    yield compressor.flush()
+
+
+def _to_snappy(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
     if snappy is None:
         raise Corrupt(HOW_TO_GET)
-    out = bytearray(_XERIAL + struct.pack(">ii", 1, 1))
-    for at in range(0, len(plain), _XERIAL_BLOCK_BYTES):
-        block = bytes(snappy.compress_raw(bytes(plain[at : at + _XERIAL_BLOCK_BYTES])))
-        out += struct.pack(">i", len(block)) + block
-    return bytes(out)
+    yield _XERIAL + struct.pack(">ii", 1, 1)
+    for piece in pieces:
+        block = bytes(snappy.compress_raw(piece))
+        yield struct.pack(">i", len(block)) + block
 
 
-_COMPRESSORS: tuple[Callable[[bytes | bytearray], bytes], ...] = (
-    bytes,
-    lambda plain: zlib.compress(plain, wbits=31),
-    _to_snappy,
+def _to_lz4(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
     # Java's consumer reads only independent blocks.
-    lambda plain: lz4.frame.compress(plain, block_linked=False, store_size=False),
-    zstandard.compress,
+    compressor = lz4.frame.LZ4FrameCompressor(block_linked=False)
+    yield compressor.begin()
+    yield from map(compressor.compress, pieces)
+    yield compressor.flush()
+
+
+def _to_zstd(pieces: Iterator[bytes], size_bytes: int) -> Iterator[bytes]:
+    compressor = zstandard.ZstdCompressor().compressobj(size=size_bytes)
+    yield from map(compressor.compress, pieces)
+    yield compressor.flush()
+
+
+_COMPRESSORS: tuple[Callable[[Iterator[bytes], int], Iterator[bytes]], ...] = (
+    lambda pieces, _: pieces,
+    _to_gzip,
+    _to_snappy,
+    _to_lz4,
+    _to_zstd,
 )
 
 

@@ -14,7 +14,7 @@ from enum import Enum, auto
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_compression import CODECS, compress, crc32c, decompress, exceeds
+from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c, decompress, exceeds
 from woodpecker.errors import Corrupt
 
 # Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
@@ -272,7 +272,8 @@ class OpenBatch:
     def __init__(self, batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> None:
         self.head, self._plain = _opened(batch, max_bytes)
         self._held: list[list[KeyedRecord]] | None = None
-        self._kept = bytearray()
+        self._kept, self._packed = bytearray(), bytearray()
+        self._parts: Iterator[bytes] | None = None
         self._kept_count = self._last_delta = 0
         self._newest_delta_ms = -(1 << 63)
 
@@ -286,13 +287,13 @@ class OpenBatch:
         """
         if self._held is None:
             held = []
-            for records in self._parse():
+            for records in self.parse():
                 if self.head.count <= HELD_RECORDS:
                     held.append(records)
                 if self.head.count > STEP_RECORDS:
                     yield []
             self._held = held
-        yield from self._held or self._parse()
+        yield from self._held or self.parse()
 
     def keep(self, record: KeyedRecord) -> None:
         """Add a record to the copy. Call it in the order of the records."""
@@ -302,6 +303,14 @@ class OpenBatch:
         delta_ms, _ = _varint(self._plain, _varint(self._plain, record.begin)[1] + 1)
         self._newest_delta_ms = max(self._newest_delta_ms, delta_ms)
 
+    def compressing(self) -> Iterator[None]:
+        """Compress the kept records in short steps. ``rebuilt`` does whatever is left."""
+        if self._parts is None:
+            self._parts = compressing(self.head.attributes & 7, self._kept)
+        for part in self._parts:
+            self._packed += part
+            yield None
+
     def rebuilt(self) -> bytes:
         """Return a batch of the kept records, of which there must be one.
 
@@ -310,24 +319,30 @@ class OpenBatch:
         """
         head = self.head
         assert self._kept_count
+        for _ in self.compressing():
+            pass
         newest_ms = head.newest_ms
         if not head.attributes & APPEND_TIME:
             newest_ms = max(-1, min(head.base_ms + self._newest_delta_ms, (1 << 63) - 1))
-        covered = _COVERED.pack(
-            head.attributes,
-            self._last_delta,
-            head.base_ms,
-            newest_ms,
-            head.producer_id,
-            head.producer_epoch,
-            head.sequence,
-            self._kept_count,
-        ) + compress(head.attributes & 7, self._kept)
+        covered = (
+            _COVERED.pack(
+                head.attributes,
+                self._last_delta,
+                head.base_ms,
+                newest_ms,
+                head.producer_id,
+                head.producer_epoch,
+                head.sequence,
+                self._kept_count,
+            )
+            + self._packed
+        )
         length = _CRC_FROM - _LENGTH_FROM + len(covered)
         start = _UNCOVERED.pack(head.base_offset, length, head.leader_epoch, MAGIC, crc32c(covered))
         return start + covered
 
-    def _parse(self) -> Iterator[list[KeyedRecord]]:
+    def parse(self) -> Iterator[list[KeyedRecord]]:
+        """Do the same as ``steps``, except that Corrupt may be raised after some records."""
         at, last, span = 0, -1, self.head.span
         for first in range(0, self.head.count, STEP_RECORDS):
             try:

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import structs
 
 from woodpecker.codec import kafka_records
 from woodpecker.codec.kafka_records import (
@@ -111,3 +112,14 @@ def test_whatever_compaction_reads_of_a_damaged_batch_consumers_read_too(at, byt
     with contextlib.suppress(Corrupt):
         keys = [one.key for step in OpenBatch(bytes(data)).steps() for one in step]
     assert keys is None or keys == [one.key for one in unpack(bytes(data))]
+
+
+@pytest.mark.parametrize("codec", range(5), ids=["none", "gzip", "snappy", "lz4", "zstd"])
+def test_a_large_batch_is_compressed_again_in_many_steps(codec):
+    data = pack([Record(at, 1, b"k", bytes(300_000)) for at in range(3)], base_offset=0)
+    batch = OpenBatch(data)
+    batch.head = structs.replace(batch.head, attributes=codec)
+    for record in next(batch.steps())[1:]:
+        batch.keep(record)
+    assert len(list(batch.compressing())) > 10
+    assert seen(batch.rebuilt()) == seen(data)[1:]

@@ -54,6 +54,7 @@ from woodpecker.streaming.core.txn_participant import Verified
 
 # Both values of acks mean the same here, because every acknowledged batch is durable.
 DURABLE = (-1, 1)
+KEY_STEPS_A_TURN = 4
 # A batch that arrives later than this was sent after its client had seen the refusal.
 EARLY_MS = 5_000
 EARLY_MAX_COUNT = 20_000  # for each connection
@@ -184,6 +185,8 @@ async def _begin(
             await context.runtime.sleep_ms(STALLED_STEP_MS)
         rules, newest_ms = partition.rules, head.newest_ms
         _validate_topic_rules(context, rules, data)
+        if rules.needs_keys:
+            await _validate_keys(context, data)
         if rules.has_append_time:
             one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
             data = with_append_time(data, newest_ms)
@@ -212,8 +215,6 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
         raise BadBatch(Defect.TOO_LARGE, text)
-    if rules.needs_keys:
-        _validate_keys(data)
     if rules.before_max_ms is None or rules.has_append_time:
         return
     try:
@@ -226,14 +227,18 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
         raise Refused(Error.INVALID_TIMESTAMP, text)
 
 
-def _validate_keys(data: bytes) -> None:
+async def _validate_keys(context: RequestContext, data: bytes) -> None:
     """Raise BadBatch unless compaction can read the batch and every record has a key."""
     try:
-        has_keys = all(one.key is not None for step in OpenBatch(data).steps() for one in step)
+        for number, records in enumerate(OpenBatch(data).parse(), 1):
+            if any(record.key is None for record in records):
+                text = "this topic is compacted, so every record needs a key"
+                raise BadBatch(Defect.INVALID, text)
+            # A batch can have millions of records.
+            if number % KEY_STEPS_A_TURN == 0:
+                await context.runtime.sleep_ms(0)
     except Corrupt as error:
         raise BadBatch(Defect.INVALID, str(error)) from error
-    if not has_keys:
-        raise BadBatch(Defect.INVALID, "this topic is compacted, so every record needs a key")
 
 
 async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) -> Partition:

@@ -177,7 +177,7 @@ class Compaction:
         rest = None
         for rest in opened.only(kept) if any(kept) else ():
             if rest is None:
-                await self._worked(min(len(kept), RECORDS_A_TURN))
+                await self._worked(min(len(kept) + entry.size_bytes // 256, RECORDS_A_TURN))
         return rest
 
     def _keeps(self, offset: int, cleaned: Cleaned, *, is_expired: bool) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import compress
+from itertools import compress, islice
 from typing import TypeVar
 
 from msgspec import structs
@@ -15,6 +15,8 @@ from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.values import is_tombstone
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import size_of
+
+SHORT_PARTS = 3
 
 T = TypeVar("T")
 
@@ -46,6 +48,8 @@ class KafkaEntry:
                 if is_kept:
                     self._batch.keep(record)
             yield None
+        # The first parts are all that a small batch has, and they need no pause.
+        yield from islice(self._batch.compressing(), SHORT_PARTS, None)
         data = self._batch.rebuilt()
         head = read_head(data)
         yield structs.replace(
