@@ -34,7 +34,10 @@ async def find_level(records: StreamRecords) -> int:
 class KnownLevel:
     """Caches the store's feature level, and notices when it is raised. Call ``load`` first."""
 
-    def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
+    def __init__(
+        self, records: StreamRecords, runtime: Runtime, every_ms: float = RELOAD_MS
+    ) -> None:
+        self._every_ms = every_ms
         self._records = records
         self._runtime = runtime
         self._level = FIRST
@@ -46,14 +49,14 @@ class KnownLevel:
         self._level = max(self._level, await find_level(self._records))
 
     async def get(self) -> int:
-        """Return the level as of a second ago, or the last known one if the store is slow or down."""
+        """Return the level as of a moment ago, or the last known one if the store is slow or down."""
         if self._level < LEVEL:
             async with self._reloading:
                 if self._runtime.monotonic_ms() >= self._reload_ms:
                     with suppress(WoodpeckerError, TimeoutError):
                         async with asyncio.timeout(RELOAD_TIMEOUT_S):
                             await self.load()
-                    self._reload_ms = self._runtime.monotonic_ms() + RELOAD_MS
+                    self._reload_ms = self._runtime.monotonic_ms() + self._every_ms
         return self._level
 
 

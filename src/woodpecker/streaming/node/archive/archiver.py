@@ -16,6 +16,7 @@ from woodpecker.streaming.core.archive import is_archived
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.merging import round_interval_ms
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.node.archive.compactor import Compactor
 from woodpecker.streaming.node.archive.merging import Merger
 from woodpecker.streaming.node.archive.pace import Pace, Share
@@ -37,6 +38,10 @@ class Archiver:
         self._leader = leader
         self._starts = Starts(leader)
         budget = leader.context.archive_budget
+        if budget.level is None:
+            every_ms = leader.settings.archive_interval_ms / 4
+            budget.level = KnownLevel(leader.context.records, leader.runtime, every_ms)
+        self._level = budget.level
         self._copy_pace = self._new_pace(budget.copying_share)
         self._merger = Merger(leader, self._new_pace(budget.tidying_share))
         self._compactor = Compactor(leader, self._new_pace(budget.tidying_share))
@@ -59,7 +64,8 @@ class Archiver:
                 has_backlog = self._goal is not None and "copying" not in self._said
             if not has_backlog:
                 await runtime.sleep_ms(max(until_ms - runtime.monotonic_ms(), 0))
-            if leader.sequencer.fold.features < ARCHIVE:
+            level = leader.sequencer.fold.features
+            if level < ARCHIVE and level < await self._level.get():
                 await self._attempt("following the feature level", leader.follow_level)
 
     async def keep_tidying(self) -> None:

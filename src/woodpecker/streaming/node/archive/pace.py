@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.metadata.features import KnownLevel
 
 ROUNDS_AT_ONCE = 2
 IDLE_SHARE = 0.8  # of the event loop's time, while no producer is active
@@ -35,6 +36,7 @@ class ArchiveBudget:
         copying: held during a round, which has an object in memory.
         tidying: held while merging or compacting.
         busy_ms, late_ms: the times until which producers count as active, and rounds as late.
+        level: lets the idle logs of a store that is not upgraded yet share their looks at it.
     """
 
     def __init__(self) -> None:
@@ -44,6 +46,7 @@ class ArchiveBudget:
         self.copying_share = Share(usual=0.1, when_late=0.2)
         self.tidying_share = Share(usual=0.1, when_late=0.05)
         self.busy_ms = self.late_ms = 0.0
+        self.level: KnownLevel | None = None
 
 
 class Pace:
