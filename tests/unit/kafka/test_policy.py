@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
+from woodpecker.codec import kafka_records
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.topic_settings import caveats_of, inactive_settings
@@ -250,3 +251,68 @@ async def test_both_kinds_of_consumers_tell_a_tombstone_from_an_empty_value():
         assert await service.values("t") == [None, b"", None, None, b""]
         found = [message.is_tombstone async for message in channel.consume(end="tail")]
         assert found == [True, False, True, True, False]
+
+
+@on_virtual_time
+async def test_words_are_appended_to_and_subtracted_from_the_cleanup_policy():
+    async def change(operation, value, name="cleanup.policy"):
+        one = topics_api.SettingChange(name=name, value=value, config_operation=operation)
+        topic = topics_api.ChangedResource(resource_type=2, resource_name="t", configs=[one])
+        answer = await client.ask(topics_api.ChangeConfigsRequest(resources=[topic]))
+        return answer.responses[0].error_code, (await client.settings("t"))["cleanup.policy"]
+
+    append, subtract = 2, 3
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        assert await change(append, "compact") == (0, "delete,compact")
+        assert await change(append, "compact, delete") == (0, "delete,compact")
+        assert await change(subtract, "delete") == (0, "compact")
+        assert in_logs(service, "compact", "delete") == [(True, False)]
+        for wrong in [(subtract, "compact"), (append, "x"), (append, "1", "retention.ms")]:
+            assert await change(*wrong) == (Error.INVALID_CONFIG, "compact")
+
+
+@on_virtual_time
+async def test_the_keys_of_a_large_batch_are_checked_while_other_requests_are_served(monkeypatch):
+    monkeypatch.setattr(kafka_records, "STEP_RECORDS", 1)
+    records = [Record(at, 1_000, b"k" if at < 999 else None, b"") for at in range(1_000)]
+    read, turns = kafka_records._read_keyed, []
+
+    def counting(*args):
+        if not turns or turns[-1].done():
+            turns.append(asyncio.ensure_future(asyncio.sleep(0)))
+        return read(*args)
+
+    monkeypatch.setattr(kafka_records, "_read_keyed", counting)
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"cleanup.policy": "compact"})
+        answer = await client.produce("t", pack(records, base_offset=0))
+        assert answer.error_code == Error.INVALID_RECORD
+        assert len(turns) > 50
+
+
+@on_virtual_time
+async def test_idle_logs_below_level_3_share_their_looks_at_the_level(monkeypatch):
+    load, looks = StreamRecords.load, []
+
+    async def counting(records, key, *args, **more):
+        looks.extend([key] * (key == FEATURES))
+        return await load(records, key, *args, **more)
+
+    async with a_store() as store:
+        env = store.environment
+        await StreamRecords(env.catalog.store, env.runtime).change(
+            FEATURES, lambda _: Features(level=2)
+        )
+        async with service_on(store) as service:
+            await service.native.create_channel("t", partitions=12, own_log=True)
+            await asyncio.sleep(120)
+            monkeypatch.setattr(StreamRecords, "load", counting)
+            await asyncio.sleep(60)
+            assert 1 <= len(looks) <= 4
+            await raise_level(service.records)
+            await asyncio.sleep(80)
+            owners = service.node.owners.values()
+            assert {owner.serving.sequencer.fold.features for owner in owners} == {3}

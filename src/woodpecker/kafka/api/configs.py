@@ -33,7 +33,7 @@ from woodpecker.runtime.waves import in_waves
 
 TOPIC, BROKER = 2, 4
 OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
-SET, DELETE = 0, 1  # operations
+SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
 
 # Tools and Kafka Connect read these broker settings. They are read-only and describe how the
 # service behaves.
@@ -159,7 +159,7 @@ async def _configure(
         raise Refused(Error.INVALID_REQUEST, text)
     topic = await managed_topic(context, resource.resource_name)
     if isinstance(resource, ChangedResource):
-        changes = {one.name: _changed(one) for one in resource.configs}
+        changes = {one.name: _changed(one, topic.settings) for one in resource.configs}
     else:
         changes = dict.fromkeys(topic.settings) | {one.name: one.value for one in resource.configs}
     check(changes, topic.settings)
@@ -167,8 +167,23 @@ async def _configure(
         warn_of_caveats(await context.topics.configure(topic.name, changes), changes)
 
 
-def _changed(change: SettingChange) -> str | None:
-    if change.config_operation not in (SET, DELETE):
-        text = f"{change.name}: values can be set and deleted, not added to lists"
+def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:
+    """Return a setting's new value, or None if it is deleted. Raises: Refused."""
+    name, operation = change.name, change.config_operation
+    if operation in (SET, DELETE):
+        return change.value if operation == SET else None
+    if operation not in (APPEND, SUBTRACT):
+        raise Refused(Error.INVALID_REQUEST, f"{name}: there is no operation {operation}")
+    setting = SETTINGS.get(name)
+    if setting is None or setting.type is not Type.LIST or change.value is None:
+        text = f"{name}: only a setting that is a list can have a value appended or subtracted"
         raise Refused(Error.INVALID_CONFIG, text)
-    return change.value if change.config_operation == SET else None
+    # As in Kafka, a topic without the setting begins with its default.
+    before, given = _items(stored.get(name, setting.default or "")), _items(change.value)
+    if operation == APPEND:
+        return ",".join(dict.fromkeys([*before, *given]))
+    return ",".join(item for item in before if item not in given)
+
+
+def _items(value: str) -> list[str]:
+    return [item for part in value.split(",") if (item := part.strip().lower())]
