@@ -7,6 +7,7 @@ import json
 import socket
 import subprocess
 import sys
+from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
@@ -16,7 +17,7 @@ from typer.testing import CliRunner
 
 from woodpecker.app.positions import end_of, start_of
 from woodpecker.app.streaming import service_addresses
-from woodpecker.cli.channel.produce import Form
+from woodpecker.cli.channel import sender
 from woodpecker.cli.channel.records import as_object, key_in, line_of, message_from_json
 from woodpecker.cli.channel.sender import Request, in_transaction
 from woodpecker.cli.cluster.assignments import transaction_state
@@ -232,7 +233,7 @@ class SilentFeed(Feed):
 @on_virtual_time
 async def test_a_transaction_that_is_stopped_says_what_becomes_of_it(capsys) -> None:
     request = Request(
-        name="orders", source="-", form=Form.LINES, key_from=None, key=None, type=None, transaction=True, producer=None,
+        name="orders", source="-", form=sender.Form.LINES, key_from=None, key=None, type=None, transaction=True, producer=None,
     )  # fmt: skip
     async with serving() as (_, client):
         channel = await client.open_channel("orders")
@@ -245,3 +246,15 @@ async def test_a_transaction_that_is_stopped_says_what_becomes_of_it(capsys) -> 
     assert (
         capsys.readouterr().err == "woodpecker: stopped; nothing of the transaction will be seen\n"
     )
+
+
+async def test_empty_lines_among_the_keys_to_delete_are_skipped(tmp_path):
+    path = tmp_path / "keys"
+    path.write_bytes(b"7\n\n8\n\n")
+    request = sender.Request(
+        name="x", source=str(path), form=sender.Form.LINES, key_from=None, key=None, type=None,
+        transaction=False, producer=None, delete=True,
+    )  # fmt: skip
+    with closing(sender.Feed(str(path), 100)) as feed:
+        found = [one async for some in sender._messages(feed, request) for one in some]
+    assert [(one.key, one.is_tombstone) for one in found] == [(b"7", True), (b"8", True)]

@@ -207,7 +207,8 @@ async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[M
     elif is_plain:
         lines = Lines()
         while chunk := await feed.read():
-            yield [_plain(line, request) for line in lines.cut(chunk)]
+            # An empty line is a message, but it is not a key.
+            yield [_plain(line, request) for line in lines.cut(chunk) if line or not request.delete]
         rest = [entry.payload for entry in lines.rest() if isinstance(entry, Entry)]
         yield [_plain(line, request) for line in rest]
     else:
