@@ -20,7 +20,11 @@ from woodpecker.runtime.tasks import cancel_and_wait
 CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.
 IDLE_MS = 600_000
-IDLE_CHECK_MS = 30_000
+IDLE_CHECK_MS = 5_000
+# If the member that coordinated its group has died, librdkafka waits after AddOffsetsToTxn until one
+# of its connections changes state (its issue 5511). Closing this one makes it look for the new
+# coordinator. Other clients just reconnect.
+OFFSETS_IDLE_MS = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,7 +132,8 @@ class KafkaServer:
         while True:
             await self._runtime.sleep_ms(IDLE_CHECK_MS)
             for connection in list(self._connections):
-                if connection.count_idle(IDLE_CHECK_MS) > IDLE_MS:
+                most_ms = OFFSETS_IDLE_MS if connection.session.has_added_offsets else IDLE_MS
+                if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()
 
     def _recheck_permissions(self) -> None:

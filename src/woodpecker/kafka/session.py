@@ -33,6 +33,7 @@ class Session:
         producers: What the back end remembers about this connection.
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
+        has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
         on_close: Is called when the connection has ended, to release what it holds.
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
@@ -56,6 +57,7 @@ class Session:
     certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
+    has_added_offsets: bool = False
     on_close: Callable[[], None] = lambda: None
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)

@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
 from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection
 from woodpecker.kafka.wire.records_api import ProduceRequest
@@ -48,3 +49,16 @@ async def test_only_an_idle_connection_is_closed_after_ten_minutes():
         await service.set_quota("slow", bytes_s=1_000_000)
         (topic,) = (await waiting.answer(ProduceRequest)).responses
         assert topic.partition_responses[0].base_offset == 1
+
+
+@on_virtual_time
+async def test_a_producer_that_stalls_after_adding_offsets_is_disconnected_and_can_still_commit():
+    async with a_cluster() as cluster:
+        stalled, finished = await a_producer(cluster), await a_producer(cluster, "other")
+        assert not (await finished.add_group() or await finished.end())
+        await stalled.write(b"x", 7)
+        await cluster.runtime.sleep_ms(20_000)
+        assert sum(wire.is_closed for wire in stalled.wires.values()) == 1
+        assert not any(wire.is_closed for wire in finished.wires.values())
+        assert not await stalled.end()
+        assert await state_of(cluster) == ([b"x"], [b"x"], 7)

@@ -183,11 +183,13 @@ async def add_offsets(
     except Refused as refused:
         error = txn_error_of(context, who.transactional_id, refused, FENCED_VERSION)
         return wire.AddOffsetsToTxnResponse(error_code=error)
+    context.session.has_added_offsets = True
     return wire.AddOffsetsToTxnResponse()
 
 
 async def end(context: RequestContext, request: wire.EndTxnRequest) -> wire.EndTxnResponse:
     """Commit or abort a transaction."""
+    context.session.has_added_offsets = False
     who = Holder(request.transactional_id, request.producer_id, request.producer_epoch)
     try:
         transactions = await transactions_for(context, who.transactional_id)

@@ -34,9 +34,7 @@ class Worker:
         common = {"bootstrap.servers": brokers, "reconnect.backoff.max.ms": 1000}
         self._rng = rng
         transactional = {"transactional.id": name, "transaction.timeout.ms": TRANSACTION_MS}
-        # Once the group's coordinator has left the list of brokers, librdkafka 2.16 waits in
-        # send_offsets_to_transaction until one of its connections changes state (its issue 5511).
-        self._producer = Producer(common | transactional | {"connections.max.idle.ms": 5000})
+        self._producer = Producer(common | transactional)
         self._consumer = Consumer(
             common
             | {
