@@ -1,4 +1,4 @@
-"""An EndTxn that arrives late, on a connection that its client has given up, ends nothing [C73]."""
+"""An EndTxn that arrives late, on a connection that its client has given up, ends nothing [C72]."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ it. The set of channels and broadcasts is read before the logs. Counters whose v
 used twice are read after them. Anything created in between is not part of the backup.
 
 The log of a pchannel is held while it is copied [L33], and the file is then checked for a
-checkpoint [C45] and for the objects of the archive [C62].
+checkpoint [C45] and for the objects of the archive [C61].
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ async def _has_archive(
     copied: Sequence[CheckpointRef],
     names: Container[str],
 ) -> bool:
-    """Return whether a copy has every object that the log names at the copy's end [C62]."""
+    """Return whether a copy has every object that the log names at the copy's end [C61]."""
     within = [ref for ref in copied if ref.seq <= report.next_seq]
     try:
         fold = Fold()

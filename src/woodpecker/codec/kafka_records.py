@@ -315,7 +315,7 @@ class OpenBatch:
         """Return a batch of the kept records, of which there must be one.
 
         It has the same base offset, base time, codec and producer, so the bytes of each record
-        stay valid. It ends at its last record [C65].
+        stay valid. It ends at its last record [C64].
         """
         head = self.head
         assert self._kept_count

@@ -1,4 +1,4 @@
-"""Keeps transactional producers from going back to an older connection [C73]."""
+"""Keeps transactional producers from going back to an older connection [C72]."""
 
 from __future__ import annotations
 

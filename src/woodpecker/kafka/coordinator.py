@@ -219,7 +219,7 @@ class RunningGroup:
             await self._take_consumers(event)
 
     async def _take_consumers(self, first: Heartbeat | Leave | Tick) -> None:
-        """Handle an event and the heartbeats queued behind it, with one write for all [C80]."""
+        """Handle an event and the heartbeats queued behind it, with one write for all [C79]."""
         events = [first]
         while self._events and len(events) < HEARTBEATS_PER_WRITE:
             if not isinstance(queued := self._events[0], Heartbeat):

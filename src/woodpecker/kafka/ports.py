@@ -218,7 +218,7 @@ class NewBatch(Struct, frozen=True, kw_only=True):
         newest_ms: The newest create time, which is at least that of the first record.
         producer_id: -1 if the producer is not idempotent. Epoch and sequence then mean nothing.
         sequence: The sequence number of the first record.
-        verified: What the coordinator of ``transactional_id`` said, if it was asked [C69].
+        verified: What the coordinator of ``transactional_id`` said, if it was asked [C68].
     """
 
     data: bytes
@@ -250,7 +250,7 @@ class Fetched(Struct, frozen=True, kw_only=True):
 
     Attributes:
         batches: Whole batches in order. The first one, if any, holds the requested offset or follows
-            the gap in which it lies. The last one may be a marker that ends a gap [C56].
+            the gap in which it lies. The last one may be a marker that ends a gap [C55].
         start: The log start offset.
         end: The high watermark, which is the offset after the last acknowledged record.
         first_open: The first retained offset of the oldest open transaction, if there is one.
@@ -263,7 +263,7 @@ class Fetched(Struct, frozen=True, kw_only=True):
 
     @property
     def stable(self) -> int:
-        """The last stable offset [C77]."""
+        """The last stable offset [C76]."""
         return self.end if self.first_open is None else self.first_open
 
 
@@ -483,7 +483,7 @@ class Groups(Protocol):
         """
 
     async def stable(self, group: str) -> Mapping[int, Committed | None]:
-        """Do as ``committed``, but return None where a transaction has a pending offset [C76]."""
+        """Do as ``committed``, but return None where a transaction has a pending offset [C75]."""
 
     def log_of(self, group: str) -> GroupLog:
         """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""

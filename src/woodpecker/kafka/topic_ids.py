@@ -1,4 +1,4 @@
-"""Converts between Kafka's topic ids and the vcid of a topic's partition 0 [C83]."""
+"""Converts between Kafka's topic ids and the vcid of a topic's partition 0 [C82]."""
 
 from __future__ import annotations
 

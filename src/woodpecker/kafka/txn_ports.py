@@ -61,7 +61,7 @@ class Transactions(Protocol):
     async def verify(
         self, who: Holder, partitions: Sequence[tuple[str, int]]
     ) -> Mapping[int, Verified | Refusal]:
-        """Check with the coordinator those of the partitions that need it [C69].
+        """Check with the coordinator those of the partitions that need it [C68].
 
         Return its answer by vcid. This raises nothing, and ignores partitions that are not led here.
         """

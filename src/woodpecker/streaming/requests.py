@@ -288,7 +288,7 @@ class CreateChannel(Request["Channel"]):
     partitions: int = 1
     own_log: bool = False
     compact: bool = False
-    activate: tuple[str, ...] = ()  # topic settings among the attributes that shall apply [C66]
+    activate: tuple[str, ...] = ()  # topic settings among the attributes that shall apply [C65]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

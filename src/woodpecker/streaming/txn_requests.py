@@ -20,7 +20,7 @@ class TxnVerified:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyTxn(Request[TxnVerified]):
-    """Asks the coordinator whether participants belong to a producer's open transaction [C69].
+    """Asks the coordinator whether participants belong to a producer's open transaction [C68].
 
     Attributes:
         participants: the fields of each ``Participant``.
@@ -56,7 +56,7 @@ class TxnFound:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FindTxn(Request[TxnFound]):
-    """Asks the coordinator about a transaction that is still open at a participant [C75].
+    """Asks the coordinator about a transaction that is still open at a participant [C74].
 
     With ``aborts``, the coordinator first aborts it as a timeout would, unless it is decided.
     """

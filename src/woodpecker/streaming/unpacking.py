@@ -42,7 +42,7 @@ def unpacked(batch: bytes | memoryview) -> Messages:
 
 
 def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
-    """Return the messages of a record batch and the index of each, which compaction keeps [C65]."""
+    """Return the messages of a record batch and the index of each, which compaction keeps [C64]."""
     try:
         records = unpack(batch)
     except Corrupt as error:

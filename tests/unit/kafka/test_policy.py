@@ -1,4 +1,4 @@
-"""A topic's policy reaches the log of every partition, and only when somebody asks for it [C66]."""
+"""A topic's policy reaches the log of every partition, and only when somebody asks for it [C65]."""
 
 import asyncio
 from dataclasses import replace

@@ -108,7 +108,7 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
 
 
 async def _verify(context: RequestContext, request: ProduceRequest) -> _Transaction | Refused:
-    """Check all partitions to which a transaction writes for the first time, together [C69]."""
+    """Check all partitions to which a transaction writes for the first time, together [C68]."""
     name = request.transactional_id or ""
     try:
         transactions = await transactions_for(context, name)

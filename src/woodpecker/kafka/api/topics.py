@@ -113,7 +113,7 @@ async def _named(
 async def _identified(
     context: RequestContext, ids: Sequence[bytes], numbers: dict[str, int]
 ) -> list[MetadataTopicResponse]:
-    """Describe topics by id. An id is unknown only according to stored metadata [C83]."""
+    """Describe topics by id. An id is unknown only according to stored metadata [C82]."""
     vcids = {vcid_in(context.brokers.cluster_id, one) for one in ids} - {FOREIGN}
     found: Sequence[Topic] = ()
     error = Error.UNKNOWN_TOPIC_ID

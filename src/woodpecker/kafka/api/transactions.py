@@ -204,7 +204,7 @@ async def end(context: RequestContext, request: wire.EndTxnRequest) -> wire.EndT
 async def commit_offsets(
     context: RequestContext, request: wire.TxnOffsetCommitRequest
 ) -> wire.TxnOffsetCommitResponse:
-    """Handle TxnOffsetCommit. The offsets take effect when the transaction commits [C76]."""
+    """Handle TxnOffsetCommit. The offsets take effect when the transaction commits [C75]."""
     errors: Mapping[tuple[str, int], Error] = {}
     try:
         transactions = await transactions_for(context, request.transactional_id)

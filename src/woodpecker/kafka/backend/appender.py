@@ -198,7 +198,7 @@ class BatchAppender:
         return True
 
     def _in_transaction(self, sent: _Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
-        """Give a batch the number of its transaction, or refuse it [C70]."""
+        """Give a batch the number of its transaction, or refuse it [C69]."""
         fold, records = self._leader.sequencer.fold, sent.records
         who = Holder(name, records.producer, records.epoch)
         number = number_of_write(fold, sent.vcid, who, sent.batch.verified, now.monotonic_us)

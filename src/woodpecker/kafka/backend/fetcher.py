@@ -4,7 +4,7 @@
 (C34), and a native transaction has its offsets at its commit. Kafka's own batches are returned as
 they were stored, and native messages are packed into new ones.
 
-[C56] A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
+[C55] A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
 with a commit marker at the last of them. Connect and Streams wait until their position reaches the
 end of a partition, and would otherwise wait forever.
 """
@@ -60,7 +60,7 @@ class Found:
             self.next, self.is_in_gap = offset, True
 
     def finish(self) -> None:
-        """End the response with a marker if its last offsets were skipped [C56]."""
+        """End the response with a marker if its last offsets were skipped [C55]."""
         if self.is_in_gap:
             marker = commit_marker()
             self.add(StoredBatch(base_offset=self.next - 1, leader_epoch=-1, count=1, data=marker))
@@ -202,7 +202,7 @@ class BatchFetcher:
         )
 
     def _is_aborted(self, meta: BatchMeta) -> bool:
-        """Judge a batch below the last stable offset. Raises: OutOfRange: it was passed [C78]."""
+        """Judge a batch below the last stable offset. Raises: OutOfRange: it was passed [C77]."""
         visibility = self._leader.isolation.visibility(meta)
         assert visibility is not Visibility.OPEN
         if visibility is Visibility.PASSED:

@@ -68,7 +68,7 @@ class LedGroupLog:
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: Refused."""
-        # Even an unchanged offset must be written if it overrules a pending one [C76].
+        # Even an unchanged offset must be written if it overrules a pending one [C75].
         is_pending = group in self.leader.sequencer.fold.pending_offsets
         before = None if is_pending else self.groups.get(group)
         changed = changes(before, offsets, self.leader.sequencer.next_tick)
@@ -249,7 +249,7 @@ class LedGroups:
         return _by_vcid(await self._fetch(group))
 
     async def stable(self, group: str) -> Mapping[int, Committed | None]:
-        """Do as ``committed``, but return None where a transaction has a pending offset [C76]."""
+        """Do as ``committed``, but return None where a transaction has a pending offset [C75]."""
         found = await self._fetch(group)
         return {**_by_vcid(found), **dict.fromkeys(found.pending)}
 

@@ -136,7 +136,7 @@ class OffsetLocator:
         return await self._fetching.first_offset(seq, known)
 
     def _kept(self, place: Place) -> Place:
-        """Return ``place``, or a later one if the log is trimmed or not needed there [C58]."""
+        """Return ``place``, or a later one if the log is trimmed or not needed there [C57]."""
         fold, begins = self._leader.sequencer.fold, self._log_begins()
         archive, floor = fold.archives.of(self._vcid), max(self._leader.earliest, begins)
         if place[0] >= floor:

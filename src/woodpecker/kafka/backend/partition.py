@@ -201,7 +201,7 @@ class LedPartition:
     async def _as_leader(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work`` if this node still leads, and translate its errors into Refused.
 
-        If the log is trimmed under it, it is run again, because the archive may have it all [C58].
+        If the log is trimmed under it, it is run again, because the archive may have it all [C57].
         """
         self._check()
         try:

@@ -78,7 +78,7 @@ class LedTransactions:
     async def verify(
         self, who: Holder, partitions: Sequence[tuple[str, int]]
     ) -> Mapping[int, Verified | Refusal]:
-        """Check with the coordinator those of the partitions that need it [C69]."""
+        """Check with the coordinator those of the partitions that need it [C68]."""
         first: dict[Participant, PchannelLeader] = {}
         for topic, index in partitions:
             # The batch gets the same refusal later, and the response reports it then.

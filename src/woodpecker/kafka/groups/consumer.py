@@ -2,10 +2,10 @@
 
 The coordinator computes a target assignment, and each heartbeat moves one member towards it. The
 member is first told to release what it must not keep. Once it has, it gets those of its target
-partitions that nobody else owns [C81].
+partitions that nobody else owns [C80].
 
 ``step`` returns the next state, the changes to record, and the reply. The changes must be durable
-before the reply is sent [C80].
+before the reply is sent [C79].
 
 Unlike in Kafka, a member's epoch changes only when it gains or releases partitions. A rebalance
 therefore writes nothing for members that it does not affect, and does not abort their transactions.
@@ -108,7 +108,7 @@ def next_ms(group: Consumers) -> float | None:
 
 
 def may_commit(group: Consumers, member: str, epoch: int, *, is_transactional: bool) -> Error:
-    """Return why a commit to a group that has members is refused, or NONE [C82]."""
+    """Return why a commit to a group that has members is refused, or NONE [C81]."""
     if is_transactional and epoch < 0 and not member:
         return Error.NONE  # older producers cannot name a member
     known = group.members.get(member)
@@ -239,13 +239,13 @@ class Rules:
         return structs.replace(member, epoch=self.group.epoch + 1, previous_epoch=member.epoch)
 
     def released(self, member: GroupMember) -> GroupMember:
-        """Free what the member has released, and fence the commits that it sent before [C82]."""
+        """Free what the member has released, and fence the commits that it sent before [C81]."""
         return structs.replace(member, revoking=(), oldest_epoch=member.epoch)
 
     def available(
         self, member: GroupMember, target: tuple[Partition, ...]
     ) -> tuple[Partition, ...]:
-        """Return those of the target partitions that no other member owns [C81]."""
+        """Return those of the target partitions that no other member owns [C80]."""
         free = set(target)
         for other in self.group.members.values():
             if other.id != member.id:

@@ -136,7 +136,7 @@ class Changes:
     async def _set_policy(
         self, record: VchannelRecord, attributes: topic_attributes.Attributes, *, must_check: bool
     ) -> int:
-        """Send the policy to all partitions unless they have it, and return its version [C66]."""
+        """Send the policy to all partitions unless they have it, and return its version [C65]."""
         is_same = policy_of(attributes) == policy_of(record.attributes)
         if (
             is_same

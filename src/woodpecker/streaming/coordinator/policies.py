@@ -1,4 +1,4 @@
-"""Brings the policy of a topic into the logs of its partitions [C66]."""
+"""Brings the policy of a topic into the logs of its partitions [C65]."""
 
 from __future__ import annotations
 

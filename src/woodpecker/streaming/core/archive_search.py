@@ -1,6 +1,6 @@
 """Where a channel's messages are, given that the log's start says nothing about the channel's.
 
-[C58] A channel begins at its own start, however far its log was trimmed. Everything below the end of
+[C57] A channel begins at its own start, however far its log was trimmed. Everything below the end of
 its archive is read from slices. The log is needed only from the channel's ``low`` on, and only if the
 log was trimmed beyond both does the channel begin where the log does.
 """
@@ -95,7 +95,7 @@ def log_begins(fold: Fold, vcid: int, acked_low: int) -> int:
 
 
 def first_seq(fold: Fold, vcid: int, acked_low: int, log_earliest: int) -> int:
-    """Return the seq at which a channel begins, without regard to its retention age [C58]."""
+    """Return the seq at which a channel begins, without regard to its retention age [C57]."""
     channel = fold.vchannels[vcid]
     start = max(channel.seq, channel.trim_before)
     return max(start, log_earliest) if log_begins(fold, vcid, acked_low) < log_earliest else start

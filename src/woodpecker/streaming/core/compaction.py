@@ -3,9 +3,9 @@
 A channel is *clean* below an offset and *dirty* from there on. A compaction first maps each key of
 the dirty part to its newest offset. It then rewrites the slices, and moves that offset up.
 
-- [C63] A message is removed only for a newer message with the same key, and slices are replaced
+- [C62] A message is removed only for a newer message with the same key, and slices are replaced
   oldest first. A compaction may therefore stop after any replacement. Messages without a key stay.
-- [C64] A tombstone is removed only by a later compaction than the one that removed the older values
+- [C63] A tombstone is removed only by a later compaction than the one that removed the older values
   of its key, and ``delete.retention.ms`` after it. A batch that cannot be unpacked is kept, and so
   are all later tombstones, because it may hold a value that they delete.
 """
@@ -21,7 +21,7 @@ NEVER = 0  # the time on a slice that holds no tombstone which could be removed
 
 
 def is_superseded(offset: int, newest: int) -> bool:
-    """Whether a message may go [C63]. ``newest`` is its key's offset in the key map, or -1."""
+    """Whether a message may go [C62]. ``newest`` is its key's offset in the key map, or -1."""
     return offset < newest
 
 
@@ -37,7 +37,7 @@ def tombstones_expired(tombstones_ms: int, *, now_ms: int, delete_retention_ms: 
 def may_drop_tombstone(
     offset: int, *, clean_to: int, has_expired: bool, follows_unreadable: bool
 ) -> bool:
-    """Whether a tombstone that is the newest message of its key may go [C64].
+    """Whether a tombstone that is the newest message of its key may go [C63].
 
     Args:
         clean_to: the channel was clean below this offset when this compaction began.

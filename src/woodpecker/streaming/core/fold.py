@@ -102,7 +102,7 @@ class Fold:
         return self.vchannels.deleted
 
     def passed(self, vcid: int) -> int:
-        """Return the seq below which the log's batches of a channel are archived or dropped [C78]."""
+        """Return the seq below which the log's batches of a channel are archived or dropped [C77]."""
         channel = self.vchannels.get(vcid)
         if channel is None:
             return self.next_seq

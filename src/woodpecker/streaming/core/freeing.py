@@ -2,12 +2,12 @@
 
 ``safe`` is the seq below which the leader's own log survives the loss of a buffer disk [L34].
 
-- [C59] The leader trims the log behind the archive, or deletes an object, only if the record that
+- [C58] The leader trims the log behind the archive, or deletes an object, only if the record that
   allows it is safe. Otherwise a lost buffer would take that record away, and with it the only
   reference to older messages.
-- [C60] The newest checkpoint at or below ``safe`` is kept, and from feature level 3 on, trims stop at it.
+- [C59] The newest checkpoint at or below ``safe`` is kept, and from feature level 3 on, trims stop at it.
   The two newest checkpoints usually lie beyond the end of a log that has lost its buffer.
-- [C61] A leader deletes only objects that it or an earlier leader wrote. It cannot know whether a
+- [C60] A leader deletes only objects that it or an earlier leader wrote. It cannot know whether a
   later leader has added an object to the fold.
 """
 
@@ -29,7 +29,7 @@ def safe_checkpoint(refs: Iterable[CheckpointRef], safe: int) -> CheckpointRef |
 def reserve_checkpoints(
     newest: Sequence[CheckpointRef], others: Sequence[CheckpointRef], safe: int
 ) -> tuple[CheckpointRef, ...]:
-    """Choose which of ``others`` to keep in addition to the two newest checkpoints [C60].
+    """Choose which of ``others`` to keep in addition to the two newest checkpoints [C59].
 
     These are the safe checkpoint and the one that will become safe next. Without the latter, a busy
     log would drop every checkpoint before its segment is sealed.
@@ -41,13 +41,13 @@ def reserve_checkpoints(
 
 
 def safe_low(record: CheckpointsRecord, safe: int) -> int:
-    """Return the seq from which the log is needed to open it after a lost buffer [C60]."""
+    """Return the seq from which the log is needed to open it after a lost buffer [C59]."""
     base = safe_checkpoint(record.refs, safe)
     return 0 if base is None else base.low
 
 
 def archive_trim_point(record: CheckpointsRecord, safe: int) -> int:
-    """Return the seq below which a log with an archive may be trimmed [C23] [C59] [C60]."""
+    """Return the seq below which a log with an archive may be trimmed [C23] [C58] [C59]."""
     base = safe_checkpoint(record.refs, safe)
     if base is None:
         return 0
@@ -55,12 +55,12 @@ def archive_trim_point(record: CheckpointsRecord, safe: int) -> int:
 
 
 def may_delete(unnamed_at: int, safe: int) -> bool:
-    """Whether an object may go that the fold of everything below ``unnamed_at`` omits [C59]."""
+    """Whether an object may go that the fold of everything below ``unnamed_at`` omits [C58]."""
     return unnamed_at <= safe
 
 
 def may_sweep(object_tick: int, leader_tick: int) -> bool:
-    """Whether a leader may judge an object, given the ticks at which the two leaders began [C61]."""
+    """Whether a leader may judge an object, given the ticks at which the two leaders began [C60]."""
     return object_tick <= leader_tick
 
 
@@ -112,7 +112,7 @@ def plan(
     """Decide what to do next. A log without an archive is trimmed by ``core/retention.py``.
 
     Args:
-        has_reserve: the log keeps a safe checkpoint, and no trim passes it [C60].
+        has_reserve: the log keeps a safe checkpoint, and no trim passes it [C59].
     """
     spent = [one for one in log.closed if one.end_seq <= waiting.unneeded]
     free_to = max((one.end_seq for one in spent if one.base_seq < waiting.news_end), default=0)

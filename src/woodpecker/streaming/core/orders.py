@@ -162,7 +162,7 @@ def judge_keep(fold: Fold, vcid: int, keep: Keep) -> Write | Written | Refuse:
 
 
 def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Refuse:
-    """AppendControl vc-policy. An order that was delayed must not undo a later one [C66]."""
+    """AppendControl vc-policy. An order that was delayed must not undo a later one [C65]."""
     if vcid not in fold.vchannels:
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
     known = fold.policies.of(vcid)

@@ -188,9 +188,9 @@ class CheckpointsRecord:
 
     Attributes:
         checkpoints: the two newest, newest first. Their seq only grows, unless a loss is accepted.
-        reserve: older ones that are kept in case a buffer disk is lost [C60].
+        reserve: older ones that are kept in case a buffer disk is lost [C59].
         has_archive: the log's fold may list slices. Such a record is stored in format 2, so that
-            backup programs that know nothing of slices refuse it [C62].
+            backup programs that know nothing of slices refuse it [C61].
     """
 
     checkpoints: tuple[CheckpointRef, ...] = ()

@@ -4,7 +4,7 @@
 - [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. Logs are
   copied one after another, so a copy may hold a commit of messages that it does not hold. New messages would
   take their offsets, and the consumer would skip them.
-- [C62] A backup succeeds only if it contains every object of the archive that the restored fold names.
+- [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
 """
 
@@ -34,7 +34,7 @@ def can_open(checkpoints: Iterable[int], *, earliest: int, tail: int) -> bool:
 
 
 def missing_objects(fold: Fold, copied: Container[str]) -> list[str]:
-    """The names of the archive's objects that the fold lists and a copy lacks [C62]."""
+    """The names of the archive's objects that the fold lists and a copy lacks [C61]."""
     return [name for name in map(name_of, fold.archive_objects.values()) if name not in copied]
 
 

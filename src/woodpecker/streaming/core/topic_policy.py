@@ -1,6 +1,6 @@
 """Which policy follows from the settings of a topic, and when a setting becomes active.
 
-[C66] Compaction and retention by size follow only from settings that a request at feature level 3
+[C65] Compaction and retention by size follow only from settings that a request at feature level 3
 has named. Earlier releases stored these settings and ignored them, and an upgrade must not start to
 delete messages. Only the coordinator marks one as active (see ``topic_attributes.py``), together
 with writing the policy to the log of every partition.
@@ -59,7 +59,7 @@ def policy_of(attributes: Attributes, version: int = 0) -> Policy:
 
 
 def marked(before: Attributes, after: Attributes, activate: Collection[str]) -> Attributes:
-    """Return ``after`` with the right marks [C66]. A setting stays active when its value changes."""
+    """Return ``after`` with the right marks [C65]. A setting stays active when its value changes."""
     active, values = {*active_settings(before), *activate}, dict(after)
     marks = [
         (ACTIVE_PREFIX + name, values[PREFIX + name])

@@ -4,14 +4,14 @@ Each function returns the records to write, or a refusal. The caller writes the 
 awaiting anything in between, and responds once the row is durable [C6]. A refusal other than
 ``CONCURRENT`` also needs a proof of ownership [C7].
 
-- [C67] An id has one transaction at a time. The next one opens only after all markers of the last
+- [C66] An id has one transaction at a time. The next one opens only after all markers of the last
   one are durable, or its batches would join the last one.
-- [C68] A new producer and a timeout both abort the open transaction and raise the epoch in one
+- [C67] A new producer and a timeout both abort the open transaction and raise the epoch in one
   record. Otherwise the old producer could go on and commit the second half alone.
-- [C71] One record decides the outcome, and it is durable before any marker is sent.
-- [C73] A producer cannot go back to an older connection. An EndTxn that was delayed on an abandoned
+- [C70] One record decides the outcome, and it is durable before any marker is sent.
+- [C72] A producer cannot go back to an older connection. An EndTxn that was delayed on an abandoned
   connection would otherwise end the next transaction halfway.
-- [C74] After a restore, an id gets a new producer id before it opens a transaction. Restored
+- [C73] After a restore, an id gets a new producer id before it opens a transaction. Restored
   partitions may know later epochs than the coordinator, and would take new batches for retries.
 """
 
@@ -136,7 +136,7 @@ def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool
 def verify_write(
     row: TransactionalId | None, who: Holder, participants: Sequence[Participant]
 ) -> Decision:
-    """Decide whether participants may accept writes under the number in the row [C69].
+    """Decide whether participants may accept writes under the number in the row [C68].
 
     Clients add partitions by name. If a topic was deleted and created again, the row may have the
     old channel of that name, and the new one is then added here.
@@ -159,7 +159,7 @@ def verify_write(
 
 
 def abort_and_fence(transactional_id: str, row: TransactionalId | None) -> Sequence[IdRecord]:
-    """Return the record that aborts the open transaction against its producer's will [C68]."""
+    """Return the record that aborts the open transaction against its producer's will [C67]."""
     if row is None or row.phase is not Phase.OPEN:
         return ()
     record = TxnEpoch(
@@ -178,7 +178,7 @@ def is_overdue(row: TransactionalId, now_us: int) -> bool:
 
 
 def is_unfinished(row: TransactionalId | None, producer: int, number: int) -> bool:
-    """Return whether a transaction is open or awaits its markers [C75]."""
+    """Return whether a transaction is open or awaits its markers [C74]."""
     return (
         row is not None
         and row.is_unfinished
@@ -200,7 +200,7 @@ def expired_ids(
 
 
 def is_abandoned(newest: tuple[int, int, int] | None, who: Holder, connection: int) -> bool:
-    """Return whether a request came on a connection that its producer has left [C73].
+    """Return whether a request came on a connection that its producer has left [C72].
 
     Args:
         newest: the producer id, epoch and connection of the id's last accepted request.

@@ -1,12 +1,12 @@
 """The decisions of a partition or a consumer group that takes part in a Kafka transaction.
 
-- [C69] A participant checks with the coordinator before it accepts the first write of a
+- [C68] A participant checks with the coordinator before it accepts the first write of a
   transaction. A write that the coordinator does not know about would never get a marker.
-- [C70] A write belongs to the producer's open transaction, or has a number above that of the
+- [C69] A write belongs to the producer's open transaction, or has a number above that of the
   producer's last marker. The marker can overtake the coordinator's answer.
-- [C72] A marker for a transaction that is already closed writes nothing. A replaced coordinator can
+- [C71] A marker for a transaction that is already closed writes nothing. A replaced coordinator can
   only repeat a true outcome, so it needs no fencing. A marker commits only its own transaction.
-- [C75] A participant aborts an open transaction that its coordinator, with a proof of ownership,
+- [C74] A participant aborts an open transaction that its coordinator, with a proof of ownership,
   has neither open nor awaiting markers. Such transactions are left by a restore.
 """
 
@@ -39,7 +39,7 @@ class Verified(Struct, frozen=True):
 
 
 def needs_check(fold: Fold, target: Target, who: Holder) -> bool:
-    """Return whether a write could be the first of its transaction here [C69]."""
+    """Return whether a write could be the first of its transaction here [C68]."""
     txn = fold.open_txns.of(target, who.producer)
     return txn is None or not _is_held_by(txn, who)
 
@@ -62,7 +62,7 @@ def closed_number(fold: Fold, target: Target, producer: int) -> int | None:
 def number_of_write(
     fold: Fold, target: Target, who: Holder, answer: Verified | Refusal | None, now_us: int
 ) -> int | Refusal:
-    """Return the number of the transaction to which a write belongs, or why it is refused [C70].
+    """Return the number of the transaction to which a write belongs, or why it is refused [C69].
 
     Args:
         answer: what the coordinator said, or None if it was not asked.
@@ -96,7 +96,7 @@ def unverified(who: Holder, why: str) -> Refusal:
 def marker_for(
     fold: Fold, target: Target, producer: int, number: int, *, is_commit: bool
 ) -> Marker | GroupMarker | None:
-    """Return the marker to write, or None if there is nothing left to do [C72].
+    """Return the marker to write, or None if there is nothing left to do [C71].
 
     With None, respond once all earlier records are durable. A channel that the log does not know
     counts as done, but only after a proof of ownership [C7].

@@ -52,7 +52,7 @@ class PendingOffset(Struct, frozen=True, array_like=True):
 
 
 class TxnEpoch(Struct, frozen=True, kw_only=True):
-    """Gives a transactional id its next epoch, and aborts its open transaction [C68].
+    """Gives a transactional id its next epoch, and aborts its open transaction [C67].
 
     Attributes:
         log_id: the log in which the producer id was issued. A restored log has another id.
@@ -75,7 +75,7 @@ class TxnAdd(Struct, frozen=True, kw_only=True):
 
 
 class TxnDecision(Struct, frozen=True, kw_only=True):
-    """Decides the outcome of the id's open transaction [C71]."""
+    """Decides the outcome of the id's open transaction [C70]."""
 
     transactional_id: str
     is_commit: bool
@@ -97,7 +97,7 @@ class TxnForget(Struct, frozen=True, kw_only=True):
 
 
 class TxnOffsets(Struct, frozen=True, kw_only=True):
-    """Commits a group's offsets in a transaction. They are pending until its marker [C76]."""
+    """Commits a group's offsets in a transaction. They are pending until its marker [C75]."""
 
     group: str
     transactional_id: str
@@ -108,7 +108,7 @@ class TxnOffsets(Struct, frozen=True, kw_only=True):
 
 
 class Marker(Struct, frozen=True, kw_only=True):
-    """Ends a producer's transaction in the channel ``vcid`` [C72].
+    """Ends a producer's transaction in the channel ``vcid`` [C71].
 
     It takes one offset and delivers no message.
 

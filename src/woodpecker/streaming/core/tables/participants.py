@@ -87,7 +87,7 @@ class OpenTxnTable(Table[Target, tuple[OpenTxn, ...]]):
 
 
 class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
-    """Holds the newest marker by (participant, producer id), oldest first [C70].
+    """Holds the newest marker by (participant, producer id), oldest first [C69].
 
     Rows are evicted like the sessions of producers, so none goes while it is young.
     """
@@ -147,7 +147,7 @@ class AbortedTxnTable(Table[_AbortedKey, AbortedTxn]):
 class PendingOffsetTable(Table[str, tuple[PendingOffset, ...]]):
     """Holds the pending offsets of each consumer group that has any, in the order of writing.
 
-    Of two commits for one partition, the one that was written later wins [C76]. So an offset that
+    Of two commits for one partition, the one that was written later wins [C75]. So an offset that
     takes effect removes the pending ones before it.
     """
 

@@ -80,7 +80,7 @@ class Compaction:
         self._work = 0
 
     async def run(self, due: Due) -> AsyncGenerator[Cleaned, None]:
-        """Yield the result for each slice, oldest first [C63]. It ends early if the policy changes.
+        """Yield the result for each slice, oldest first [C62]. It ends early if the policy changes.
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
         """
@@ -181,7 +181,7 @@ class Compaction:
         return rest
 
     def _keeps(self, offset: int, cleaned: Cleaned, *, is_expired: bool) -> bool:
-        """Return whether a tombstone stays that is its key's newest message, and note why [C64]."""
+        """Return whether a tombstone stays that is its key's newest message, and note why [C63]."""
         follows_unreadable = offset >= self._unreadable_offset
         if may_drop_tombstone(
             offset,

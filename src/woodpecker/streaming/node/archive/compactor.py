@@ -126,7 +126,7 @@ class _Output(ExitStack):
         store, pending = self._leader.archive, self._pending
         await store.write(self._new)
         # Only listed slices are named, so the policy alone decides, and it admits either all of a
-        # channel's replacements or none [C63].
+        # channel's replacements or none [C62].
         changes = [one for vcid in pending for one in self._replacements(vcid)]
         policies = {vcid: one.policy for vcid, one in pending.items()}
         admitted = store.replace(changes, [self._new], policies)

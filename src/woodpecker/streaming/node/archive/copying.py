@@ -24,7 +24,7 @@ BATCHES_A_STEP, BYTES_A_STEP = 100, 1 << 20
 
 
 def copy_limit(leader: PchannelLeader, vcid: int) -> int:
-    """Return the seq from which a channel's batches must not be copied yet [C77]."""
+    """Return the seq from which a channel's batches must not be copied yet [C76]."""
     channel, oldest = leader.sequencer.fold.vchannels.get(vcid), leader.isolation.oldest_open(vcid)
     if channel is None:
         return 0

@@ -80,7 +80,7 @@ class ChannelReader:
     def attach(self) -> bool:
         """Attach to the tail buffer, or return False if it does not reach back far enough [C18].
 
-        What is archived is never read from there, because its aborts may be forgotten [C78].
+        What is archived is never read from there, because its aborts may be forgotten [C77].
         """
         self.slot = None
         return not self.is_in_archive and self._attach()
@@ -166,7 +166,7 @@ class ChannelReader:
     def skip_unneeded(self) -> bool:
         """Skip the part of the log in which the channel has nothing, and return whether there is one.
 
-        That part may be trimmed already [C58]. The reader must not be in the archive.
+        That part may be trimmed already [C57]. The reader must not be in the archive.
         """
         sequencer = self._serving.sequencer
         if self._vcid not in sequencer.fold.vchannels:

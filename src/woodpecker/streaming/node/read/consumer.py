@@ -8,7 +8,7 @@ the log until the consumer can attach again. A slow consumer never delays produc
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
 other channels [C31]. Otherwise a client that resumes from there would miss messages.
 
-[C79] A consumer pauses before a batch of an open Kafka transaction, as if it had run out of credit,
+[C78] A consumer pauses before a batch of an open Kafka transaction, as if it had run out of credit,
 and skips aborted batches. The node does this, so that clients of every version are correct.
 """
 
@@ -219,7 +219,7 @@ class Consumer:
         return self._serving.isolation.visibility(meta) is Visibility.OPEN
 
     def _judge(self, meta: BatchMeta) -> Visibility:
-        """Return what to do with the next batch, and do it unless the batch is committed [C79]."""
+        """Return what to do with the next batch, and do it unless the batch is committed [C78]."""
         visibility = self._serving.isolation.visibility(meta)
         if visibility is Visibility.COMMITTED:
             return visibility
@@ -368,7 +368,7 @@ class Consumer:
         except OutOfRange as error:
             self._is_completing = False
             refusal = self._serving.trimmed(reader.assembly.next_seq, error)
-            # The log was trimmed under the reader, which loses nothing if the archive has it [C58].
+            # The log was trimmed under the reader, which loses nothing if the archive has it [C57].
             if reader.is_in_archive or reader.skip_unneeded():
                 return False
             is_there = self.vcid in self._serving.sequencer.fold.vchannels

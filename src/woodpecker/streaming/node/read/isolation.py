@@ -16,7 +16,7 @@ class Isolation:
     """Keeps the open transactions of a pchannel's channels as of the last acknowledged batch.
 
     The fold cannot be used for this, because it closes a transaction as soon as the marker is
-    sequenced [C77].
+    sequenced [C76].
 
     Args:
         fold: the leader's tables. All batches in them must be acknowledged at this point.
@@ -44,7 +44,7 @@ class Isolation:
         return txns[0] if txns else None
 
     def visibility(self, meta: BatchMeta) -> Visibility:
-        """Judge an acknowledged batch. The result is valid until the next await [C78]."""
+        """Judge an acknowledged batch. The result is valid until the next await [C77]."""
         vcid, body, fold = meta.column.vcid, meta.column.body, self._fold
         if not isinstance(body, TxnRecords):
             return Visibility.COMMITTED

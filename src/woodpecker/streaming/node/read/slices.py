@@ -4,7 +4,7 @@ Callers keep no state here. They name a channel and what they want, and get the 
 Each call leaves a stream behind, which the call for the next block finds again by its position. That
 way Kafka's Fetch requests, which know only an offset, get the same read-ahead as native consumers.
 
-[C57] Every call looks its slice up in the fold again, because merging, compaction and retention
+[C56] Every call looks its slice up in the fold again, because merging, compaction and retention
 replace slices at any time. A missing object is corrupt only if the fold still lists the slice after a
 proof of ownership. A replaced leader would otherwise report what its successor has merged as lost.
 """

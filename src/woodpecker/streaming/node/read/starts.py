@@ -102,7 +102,7 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
 
 
 def start_of(place: Serving, vcid: int) -> int:
-    """Return the seq at which a channel begins, which may be far below its log's first [C58]."""
+    """Return the seq at which a channel begins, which may be far below its log's first [C57]."""
     return first_seq(place.sequencer.fold, vcid, place.sequencer.low, place.earliest)
 
 
@@ -150,7 +150,7 @@ async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -
 
 
 async def stable_position(place: Serving, vcid: int) -> Position | None:
-    """Return the position before which consumers pause, or None if no transaction is open [C79]."""
+    """Return the position before which consumers pause, or None if no transaction is open [C78]."""
     oldest = place.isolation.oldest_open(vcid)
     if oldest is None:
         return None

@@ -100,12 +100,12 @@ class TxnCoordinator:
     async def verify(
         self, who: Holder, participants: Sequence[Participant], *, proves: bool
     ) -> int:
-        """Return the number of the open transaction, if the participants belong to it [C69]."""
+        """Return the number of the open transaction, if the participants belong to it [C68]."""
         decide = partial(rules.verify_write, who=who, participants=participants)
         return (await self._decide(who.transactional_id, decide, proves=proves)).number
 
     async def is_unfinished(self, name: str, producer: int, number: int) -> bool:
-        """Return whether a transaction is open or awaits its markers [C75]."""
+        """Return whether a transaction is open or awaits its markers [C74]."""
         if rules.is_unfinished(self._rows.get(name), producer, number):
             return True
         await prove(self.leader)
@@ -198,7 +198,7 @@ class TxnCoordinator:
     # --- ending ---
 
     async def _finish_last(self, name: str) -> None:
-        """Give the id's last transaction some time to finish, so that the next can open [C67]."""
+        """Give the id's last transaction some time to finish, so that the next can open [C66]."""
         await check_level(self.leader)
         await self._wait_for_markers(name)
         self._complete(name)
@@ -217,7 +217,7 @@ class TxnCoordinator:
             self._write(name, [TxnComplete(transactional_id=name)])
 
     async def _send_markers(self, row: TransactionalId) -> bool:
-        """Send one request to each log, once the decision is durable [C71].
+        """Send one request to each log, once the decision is durable [C70].
 
         Return False if the leader ended before that. Its successor finds out what was decided.
         """

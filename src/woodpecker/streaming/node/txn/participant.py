@@ -42,7 +42,7 @@ _log = logging.getLogger("woodpecker.streaming")
 async def verify(
     peers: Peers, who: Holder, participants: Mapping[Participant, PchannelLeader]
 ) -> Verified | Refusal:
-    """Ask the coordinator about the first writes of a transaction, all in one request [C69].
+    """Ask the coordinator about the first writes of a transaction, all in one request [C68].
 
     This raises nothing. If there is no answer in time, the refusal makes the client try again.
     """
@@ -115,7 +115,7 @@ def _pending(
 
 
 async def write_markers(leader: PchannelLeader, request: WriteTxnMarkers) -> None:
-    """Write the markers that are missing, and wait until all of them are durable [C72]."""
+    """Write the markers that are missing, and wait until all of them are durable [C71]."""
     await check_level(leader)
     fold = leader.sequencer.fold
     is_unknown = any(not (vcid in fold.offsets or vcid in fold.deleted) for vcid in request.vcids)
@@ -136,7 +136,7 @@ def _mark(
 
 
 async def abort_hanging(leader: PchannelLeader, peers: Peers) -> None:
-    """Abort the open transactions that their coordinators will never end [C75]."""
+    """Abort the open transactions that their coordinators will never end [C74]."""
     young = leader.sequencer.next_tick - YOUNG_US
     suspects: dict[tuple[str, int, int], list[Target]] = {}
     for target, txns in leader.sequencer.fold.open_txns.items():
@@ -177,7 +177,7 @@ async def abort(leader: PchannelLeader, peers: Peers, vcid: int, txn: OpenTxn) -
             find = FindTxn(
                 pchannel=home, transactional_id=name, producer=producer, number=number, aborts=True
             )
-            # Unless it was hanging, its marker is here by now and this writes nothing [C75].
+            # Unless it was hanging, its marker is here by now and this writes nothing [C74].
             if not (await peers.ask(home, find)).is_unfinished:
                 _mark(leader, vcid, producer, number, is_commit=False)
     except TimeoutError:

@@ -5,7 +5,7 @@
   correct but older, changes nothing.
 - [C28] If no checkpoint is readable and the log does not begin at 0, the pchannel is corrupt. It is
   never opened with empty tables.
-- [C60] From feature level 3 on, the record also keeps a checkpoint that survives a lost buffer.
+- [C59] From feature level 3 on, the record also keeps a checkpoint that survives a lost buffer.
 - [L33] No checkpoint is deleted while a backup holds the log.
 """
 

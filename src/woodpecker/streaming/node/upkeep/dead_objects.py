@@ -1,4 +1,4 @@
-"""Finds and deletes the objects of an archive that the fold no longer names [C59] [C61]."""
+"""Finds and deletes the objects of an archive that the fold no longer names [C58] [C60]."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class Freeing:
 
     Args:
         checkpoint: saves a checkpoint. It must never run concurrently with ``step``, or it might
-            drop the checkpoint on which a trim relies [C60].
+            drop the checkpoint on which a trim relies [C59].
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class Freeing:
         )
 
     async def _mark(self) -> None:
-        """Tell backup programs [C62] and whoever seals the log that it has an archive."""
+        """Tell backup programs [C61] and whoever seals the log that it has an archive."""
         leader = self._leader
         await leader.context.records.change(
             CHECKPOINTS.key(leader.log.log_id),

@@ -82,7 +82,7 @@ class Restoring:
         return broken
 
     async def rewind_after_loss(self, log: Log) -> None:
-        """Drop what refers to the lost end of a log, before those seqs are used again [C60].
+        """Drop what refers to the lost end of a log, before those seqs are used again [C59].
 
         Raises: Corrupt: no checkpoint lies within what is left. Unavailable, OutcomeUnknown.
         """
@@ -100,7 +100,7 @@ class Restoring:
         fold, index = await self._fold(log)
         await _rewind_subscriptions(log, fold)
         # Other logs may know epochs that this one has lost. Without the log's id in its row, each
-        # transactional id gets a new producer id, as it does after a restore [C74].
+        # transactional id gets a new producer id, as it does after a restore [C73].
         rows = fold.transactional_ids
         if rows:
             rows.update({name: structs.replace(row, log_id="") for name, row in rows.items()})
@@ -177,7 +177,7 @@ class Restoring:
 
 
 async def _check_archive(log: Log, fold: Fold) -> None:
-    """Raise Corrupt unless the log has every object that its fold names [C62]."""
+    """Raise Corrupt unless the log has every object that its fold names [C61]."""
     if not fold.archive_objects:
         return
     missing = missing_objects(fold, {one.name for one in await log.objects.list(archive.PREFIX)})

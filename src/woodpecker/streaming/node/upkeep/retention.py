@@ -81,7 +81,7 @@ class Retention:
         record = found or CheckpointsRecord()
         point = trim_point(record, cursor_lows=(), retention_low=retention_low)
         if point > leader.earliest and leader.sequencer.fold.features >= ARCHIVE:
-            # If this keeps a segment, ``Freeing`` makes a later checkpoint safe and comes back [C60].
+            # If this keeps a segment, ``Freeing`` makes a later checkpoint safe and comes back [C59].
             point = min(point, safe_low(record, (await layout_of(leader)).safe))
         if point > leader.earliest:
             await self.trim(point)

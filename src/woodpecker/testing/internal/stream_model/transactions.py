@@ -1,4 +1,4 @@
-"""A model of Kafka's transactions over the real fold and rules [C67] to [C76].
+"""A model of Kafka's transactions over the real fold and rules [C66] to [C75].
 
 It has a coordinator, up to two partitions and a consumer group in logs of their own, and up to two
 producers with one transactional id. A producer writes once to every participant in each transaction.
