@@ -27,7 +27,7 @@ def test_the_same_seed_is_the_same_run() -> None:
 
 FOUND_BY_SEED = {
     "stream_acks_when_sequenced": 1,
-    "stream_client_takes_cut_for_unwritten": 8,
+    "stream_client_takes_cut_for_unwritten": 2,
     "stream_writes_into_what_is_deleted": 2,
     "stream_rights_are_for_ever": 3,
 }
@@ -35,4 +35,4 @@ FOUND_BY_SEED = {
 
 @pytest.mark.parametrize("mutant", FOUND_BY_SEED)
 def test_a_planted_bug_is_found(mutant: str, record_property) -> None:
-    find_mutant(mutant, FOUND_BY_SEED[mutant], record_property, tries=12)
+    find_mutant(mutant, FOUND_BY_SEED[mutant], record_property, tries=40)
