@@ -326,6 +326,7 @@ BINARY = [
         make=lambda: encode_checkpoint(stream_samples.FOLD),
         value=stream_samples.FOLD,
     ),
+    # The rest of this list belongs to feature level 3, as commit 3a66e54 writes it.
     Golden(
         file="stream-slice.v1", make=archive_samples.encode_slice, value=archive_samples.ENTRIES
     ),
@@ -389,6 +390,7 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
+    # As commit 3a66e54 writes it.
     Golden(
         file="stream-checkpoints.v2.json",
         make=archive_samples.encode_checkpoints,
