@@ -10,8 +10,9 @@ from datetime import UTC, datetime
 from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.admin import Address, Admin, error_name
-from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_in
+from woodpecker.kafka.groups.subscriptions import CONSUMER, partitions_in, topics_in
 from woodpecker.kafka.ports import READ_COMMITTED
+from woodpecker.kafka.wire.consumer_groups_api import ConsumerDescribeRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
@@ -32,6 +33,7 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 
 EARLIEST, LATEST = -2, -1
@@ -39,6 +41,8 @@ LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 MOST_LOOKS = 8  # fetches that return only markers, before a lag is reported as it stands
 DEAD = "Dead"
 NO_COMMIT = -1
+OFFSET_FETCH, CONSUMER_GROUP_DESCRIBE = 9, 69  # API keys
+REQUIRE_STABLE_FROM = 7  # a version of OffsetFetch
 NO_TOPIC = (
     Error.UNKNOWN_TOPIC_OR_PARTITION,
     Error.INVALID_TOPIC_EXCEPTION,
@@ -71,13 +75,17 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupFacts:
-    """Describes one group. ``state`` is Kafka's name; ``clients`` has "id at host" per member."""
+    """Describes one group. ``state`` is Kafka's name; ``clients`` has "id at host" per member.
+
+    ``assigned`` has the partitions of each member, in the order of ``clients``.
+    """
 
     group: str
     state: str
     type: str
     clients: Sequence[str]
     partitions: Sequence[Progress]
+    assigned: Sequence[Sequence[Place]] = ()
 
     @property
     def messages(self) -> int:
@@ -128,6 +136,30 @@ class GroupAdmin(Admin):
         if found.group_state == DEAD:
             raise _missing(group)
         return await self._facts(home, found)
+
+    async def protocol_of(self, group: str) -> str:
+        """Return "classic" or "consumer", as in the clients' setting ``group.protocol``."""
+        home = await self._home(group)
+        if not await self._offers(home, CONSUMER_GROUP_DESCRIBE, 0):
+            return "classic"
+        (found,) = (await self._ask(home, ConsumerDescribeRequest(group_ids=[group]), 0)).groups
+        if found.error_code == Error.GROUP_ID_NOT_FOUND:
+            return "classic"
+        _check(found.error_code, group)
+        return "consumer"
+
+    async def pending(self, group: str) -> set[Place]:
+        """Return the partitions in which an open transaction has offsets for the group."""
+        home = await self._home(group)
+        if not await self._offers(home, OFFSET_FETCH, REQUIRE_STABLE_FROM):
+            return set()
+        request = OffsetFetchRequest(group_id=group, topics=None, require_stable=True)
+        return {
+            (topic.name, one.partition_index)
+            for topic in (await self._ask(home, request, REQUIRE_STABLE_FROM)).topics
+            for one in topic.partitions
+            if one.error_code == Error.UNSTABLE_OFFSET_COMMIT
+        }
 
     async def reset(
         self, group: str, topic: str, time: int | None, offset: int | None, partition: int | None
@@ -180,6 +212,12 @@ class GroupAdmin(Admin):
 
     # --- internals ---
 
+    async def _offers(self, broker: Address, key: int, version: int) -> bool:
+        ranges = (await self._ask(broker, ApiVersionsRequest(), 0)).api_keys
+        return any(
+            one.api_key == key and one.min_version <= version <= one.max_version for one in ranges
+        )
+
     async def _facts(self, home: Address, found: DescribedGroup) -> GroupFacts:
         committed = await self._committed(home, found.group_id)
         topics = {topic for topic, _ in committed}
@@ -196,6 +234,9 @@ class GroupAdmin(Admin):
             type=found.protocol_type,
             clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
             partitions=await self._progress(offsets, leaders),
+            assigned=[
+                partitions_in(one.member_assignment) if subscribes else [] for one in found.members
+            ],
         )
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:

@@ -10,7 +10,7 @@ import typer
 
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
-from woodpecker.cli.common.output import print_facts, print_json, print_table
+from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
 
@@ -49,12 +49,24 @@ def list_groups(ctx: typer.Context, kafka: Brokers = None) -> None:
 def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
     """Show a group: who is in it, and how far it is in each partition."""
     session: Session = ctx.obj
-    found = _with_admin(session, kafka, lambda admin: admin.describe(group))
+
+    async def work(admin: GroupAdmin) -> tuple[GroupFacts, str]:
+        return await admin.describe(group), await admin.protocol_of(group)
+
+    found, protocol = _with_admin(session, kafka, work)
+    assigned = [
+        (client, [f"{topic}:{index}" for topic, index in places])
+        for client, places in zip(found.clients, found.assigned, strict=True)
+    ]
     if session.is_json:
-        print_json(_facts(found))
+        assignments = [{"member": client, "partitions": names} for client, names in assigned]
+        print_json(_facts(found) | {"protocol": protocol, "assignments": assignments})
         return
-    members = "\n".join(map(one_line, found.clients)) or "none"
-    print_facts({"group": one_line(group), "state": found.state, "members": members})
+    lines = (f"{client} has {', '.join(names)}" if names else client for client, names in assigned)
+    members = "\n".join(map(one_line, lines)) or "none"
+    print_facts(
+        {"group": one_line(group), "state": found.state, "protocol": protocol, "members": members}
+    )
     rows = [
         (
             one.topic,
@@ -91,7 +103,14 @@ def reset(
 
     async def work(admin: GroupAdmin) -> tuple[bool, dict[Place, int]]:
         is_new = not await admin.exists(group)
-        return is_new, await admin.reset(group, name, time_ms, offset, partition)
+        pending = await admin.pending(group)
+        moved = await admin.reset(group, name, time_ms, offset, partition)
+        if pending & moved.keys():
+            warn(
+                f"an open transaction has offsets for group {one_line(group)}, which this reset "
+                "overrules even if it commits: see `woodpecker transaction list`"
+            )
+        return is_new, moved
 
     is_new, found = _with_admin(session, kafka, work)
     shown = one_line(group)

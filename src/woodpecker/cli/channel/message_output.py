@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -20,10 +21,12 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
+from woodpecker.streaming.client.partitioned import PartitionedBatches
 from woodpecker.streaming.client.places import parse_stop
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 PATIENCE_MS = 2_000.0
+ADVICE = "see `woodpecker transaction list`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +96,7 @@ async def _reachable(
     if isinstance(stop, datetime | Tick):
         tick = parse_stop(stop).value
         if tick <= client.environment.runtime.now_us():
-            return stop, None
+            return stop, tick
         warn_of_early_end(request.end)
         # The server's clock may be ahead of this one, so the tail may lie beyond that time.
         return "tail", tick
@@ -103,6 +106,47 @@ async def _reachable(
             warn_of_early_end(request.end, point.seq)
             return point, None
     return stop, None
+
+
+async def _end_in(part: Channel, stop: str | Place | None) -> str | Place | None:
+    """Return ``stop``, or the start of an open Kafka transaction that comes before it."""
+    # In this order, the second is lower only if a transaction is open.
+    point = await part.read_point()
+    stable = await part.read_point(stable=True)
+    if stop is None or isinstance(stop, str):
+        # The server's own "tail" could include a transaction that opens after this check.
+        stop = point
+    wanted = parse_stop(stop)
+    if isinstance(stop, datetime | Tick):
+        is_beyond = wanted.value > stable.tick + 1
+    else:
+        is_beyond = Position(wanted.value, wanted.index) > stable
+    if stable < point and is_beyond:
+        warn(f"an open Kafka transaction holds back later messages of {part.name}: {ADVICE}")
+        return stable
+    return stop
+
+
+@asynccontextmanager
+async def _reading(
+    runtime: Runtime, channel: Channel, request: Request, stop: str | Place | None
+) -> AsyncIterator[AsyncIterator[list[Message]]]:
+    """Read up to ``stop``. Without ``--follow``, end before any open Kafka transaction."""
+    start, where = request.begin, request.where or ANYTHING
+    # This refuses positions in a channel with several partitions, and reads nothing yet.
+    async with channel.consume_batches(start, end=stop, where=where) as batches:
+        if request.follow:
+            async with _explaining_a_wait(runtime, channel):
+                yield batches
+            return
+    parts = [channel.partition(number) for number in range(channel.partitions)]
+    ends = await asyncio.gather(*(_end_in(part, stop) for part in parts))
+    each = [
+        part.consume_batches(start, end=end, where=where)
+        for part, end in zip(parts, ends, strict=True)
+    ]
+    async with each[0] if len(each) == 1 else PartitionedBatches(runtime, each) as batches:
+        yield batches
 
 
 @asynccontextmanager
@@ -118,8 +162,7 @@ async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterato
             await runtime.sleep_ms(PATIENCE_MS)
             for part, end in zip(parts, ends, strict=True):
                 if await part.read_point(stable=True) < end:
-                    advice = "see `woodpecker transaction list`"
-                    warn(f"messages of {part.name} wait for an open Kafka transaction: {advice}")
+                    warn(f"messages of {part.name} wait for an open Kafka transaction: {ADVICE}")
                     return
 
     task = runtime.spawn(explain(), "look for open transactions")
@@ -139,10 +182,7 @@ async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> 
     stop, below_tick = await _reachable(client, channel, request, end)
     if left == 0:
         return
-    async with (
-        _explaining_a_wait(client.environment.runtime, channel),
-        channel.consume_batches(start, end=stop, where=request.where or ANYTHING) as batches,
-    ):
+    async with _reading(client.environment.runtime, channel, request, stop) as batches:
         async for found in batches:
             batch = found if below_tick is None else [one for one in found if one.tick < below_tick]
             batch = batch if left is None else batch[:left]
@@ -169,7 +209,7 @@ async def copy_subscribed(
         )
     subscription = channel.subscribe(cursor, start=start, where=request.where)
     count = 0
-    async with subscription as messages:
+    async with _explaining_a_wait(client.environment.runtime, channel), subscription as messages:
         async for message in messages:
             out.write(write(message))
             out.flush()

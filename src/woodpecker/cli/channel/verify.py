@@ -9,7 +9,7 @@ import typer
 
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.output import bytes_text, counted
-from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.session import Session, needing_the_store
 from woodpecker.errors import Corrupt, NotFound
 
 if TYPE_CHECKING:
@@ -29,7 +29,8 @@ def verify(ctx: typer.Context, name: ChannelName) -> None:
     The newest messages are only in the channel's log, which `log verify` checks.
     """
     session: Session = ctx.obj
-    found = session.with_client(lambda client: _verify(client, name), reads=True)
+    with needing_the_store("`channel verify` reads the store itself, not the service"):
+        found = session.with_client(lambda client: _verify(client, name), reads=True)
     session.report(
         found,
         f"the archive of channel {name} is sound: {counted(found['messages'], 'message')} in "

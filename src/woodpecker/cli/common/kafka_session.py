@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from woodpecker.cli.common.session import Session, run
+from woodpecker.cli.common.session import Session, needing_the_store, run
 
 if TYPE_CHECKING:
     from woodpecker.kafka.admin import Admin
@@ -36,7 +36,10 @@ def with_kafka_admin(
         from woodpecker.rpc.credentials import parse_address
         from woodpecker.rpc.tls import client_context
 
-        brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
+        with needing_the_store(
+            "this command needs --kafka HOST:PORT, or the store to find a broker"
+        ):
+            brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
         tls, logins = client_context(session.access), await _logins(session)
         async with kind(brokers, tls=tls, logins=logins) as admin:
             return await work(admin)

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from woodpecker.cli.common.exits import Terminated
 from woodpecker.cli.common.output import print_json
 from woodpecker.config import Config, Value, load
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
@@ -164,3 +164,14 @@ def run(work: Awaitable[T]) -> T:
             raise
 
     return asyncio.run(main())
+
+
+@contextmanager
+def needing_the_store(reason: str) -> Iterator[None]:
+    """Put ``reason`` before the error for a missing store, where other commands need none."""
+    try:
+        yield
+    except NotFound as error:
+        if str(error).startswith("there is no Woodpecker store"):
+            raise NotFound(f"{reason}; {error}") from error
+        raise

@@ -114,6 +114,15 @@ def topics_in(metadata: bytes) -> Sequence[str] | None:
         return None
 
 
+def partitions_in(assignment: bytes) -> list[tuple[str, int]]:
+    """Return the topics and indexes in a consumer's assignment, or none if it cannot be read."""
+    try:
+        topics = decode(_Assignment, 0, memoryview(assignment)).topics
+    except Malformed:
+        return []
+    return sorted((one.topic, index) for one in topics for index in one.partitions)
+
+
 def is_subscribed(group: Group, topic: str) -> bool:
     """Whether a member of a group of consumers reads the topic, or may do so for all that is known."""
     subscriptions = map(topics_of, group.members.values())
