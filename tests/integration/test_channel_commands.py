@@ -94,7 +94,23 @@ def test_channels_are_listed_with_their_sizes(cli, channel) -> None:
     [found] = cli.json("channel", "list", "--prefix", channel, "--sizes")
     assert (found["messages"], found["bytes"], found["messages_s"]) == (10, 10, 10 / 60)
     shown = cli.ok("channel", "list", "--prefix", channel, "--sizes")
-    assert re.search(rb"10 +10 B +0\.2\n", shown)
+    assert re.search(rb"10 +10 B +0\.2 +%d B\n" % found["stored_bytes"], shown)
+    assert found["stored_bytes"] == cli.json("channel", "describe", channel)["stored_bytes"] >= 10
+
+
+def test_a_compacted_channel_is_shown_without_ambiguity(cli, channel) -> None:
+    name = f"{channel}-state"
+    assert "contradict" in cli.fails(3, "channel", "create", name, "--compact", "--no-compact")
+    cli.ok("channel", "create", name, "--compact", "--retention-bytes", "1GB")
+    cli.ok("produce", name, "--key", "7", "-m", "")
+    cli.ok("produce", name, "--delete", "-m", "7")
+    found = map(json.loads, cli.ok("consume", name, "--format", "jsonl").splitlines())
+    assert [one.get("properties") for one in found] == [None, [["kafka.tombstone", ""]]]
+    cli.ok("channel", "alter", name, "--attribute", "kafka.retention.bytes=0")
+    shown = cli.ok("channel", "describe", name).decode()
+    assert re.search(r"retention_age_s +no limit\nretention_bytes +keep nothing", shown)
+    assert "max_lag_ms no limit" in shown
+    assert "kafka-active" not in shown
 
 
 def test_a_channel_is_trimmed_and_its_neighbours_keep_theirs(cli, channel) -> None:

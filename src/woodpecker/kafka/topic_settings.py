@@ -35,6 +35,7 @@ from woodpecker.streaming.core.topic_policy import (
     MIN_LAG,
     POLICY_SETTINGS,
     RETENTION_BYTES,
+    lag_problem,
 )
 from woodpecker.streaming.requests import Channel
 
@@ -176,6 +177,10 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
             problem = "can only be set when the topic is created"
         if problem:
             raise Refused(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
+    before = stored or {}
+    after = {name: value for name, value in {**before, **given}.items() if value is not None}
+    if problem := lag_problem(attributes_of(before), attributes_of(after)):
+        raise Refused(Error.INVALID_CONFIG, problem)
 
 
 def _problem(name: str, value: str) -> str:

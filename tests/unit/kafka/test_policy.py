@@ -13,6 +13,7 @@ from woodpecker.kafka.topic_settings import caveats_of, inactive_settings
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import Compaction, Message
+from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.coordinator.changing import Changes
@@ -21,6 +22,7 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import GetReadPoint
 from woodpecker.testing.virtual import on_virtual_time
 
 KEYLESS = pack([Record(0, 1_000, b"k", b"v"), Record(1, 1_000, None, b"v")], base_offset=0)
@@ -316,3 +318,43 @@ async def test_idle_logs_below_level_3_share_their_looks_at_the_level(monkeypatc
             await asyncio.sleep(80)
             owners = service.node.owners.values()
             assert {owner.serving.sequencer.fold.features for owner in owners} == {3}
+
+
+@on_virtual_time
+async def test_a_minimum_lag_above_the_maximum_is_refused_unless_it_was_stored():
+    lags = {"min.compaction.lag.ms": "9", "max.compaction.lag.ms": "5"}
+    async with a_service() as service:
+        native, client = service.native, service.connect()
+        assert (await client.create("t", lags)).error_code == Error.INVALID_CONFIG
+        with pytest.raises(InvalidRequest, match="lower the minimum"):
+            await native.create_channel("t", compact=Compaction(min_lag_ms=9, max_lag_ms=5))
+        # Plain attributes are stored without being activated, as release 81fc9c8 stored settings.
+        await native.create_channel("t", attributes={f"kafka.{k}": v for k, v in lags.items()})
+        assert not (await client.alter("t", lags | {"retention.ms": "5000"})).error_code
+        await native.alter_channel("t", compact=True)
+        await native.alter_channel("t", compact=Compaction(max_lag_ms=9))
+        refused = await client.alter("t", {"max.compaction.lag.ms": "8"})
+        assert refused.error_code == Error.INVALID_CONFIG
+        with pytest.raises(InvalidRequest, match="lower the minimum"):
+            await native.alter_channel("t", compact=Compaction(min_lag_ms=10))
+
+
+@on_virtual_time
+async def test_expired_messages_that_a_subscription_holds_are_counted():
+    async with a_service() as service:
+        channel = await service.native.create_channel("t", retention_age_s=2)
+        async with channel.producer() as producer:
+            for _ in range(5):
+                await producer.send(b"1234")
+        async with channel.subscribe("slow") as messages:
+            await messages.ack(await anext(aiter(messages)))
+        await asyncio.sleep(5)
+        assert (await channel.count()).messages == 0
+        request = GetReadPoint(pchannel=channel.pchannel, vcid=channel.vcid)
+        point = await ask_owner(service.native.environment, channel.pchannel, request, "size")
+        assert point.stored_bytes >= 20
+        assert (await channel.trim("latest", dry_run=True, hold=True)).messages == 0
+        for dry_run in (True, False):
+            report = await channel.trim("latest", dry_run=dry_run)
+            assert (report.messages, report.bytes, report.behind) == (4, 16, ("slow",))
+        assert (await channel.trim("latest")).messages == 0

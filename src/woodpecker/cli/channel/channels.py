@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.channel import policy
-from woodpecker.cli.channel.sizes import print_sizes
+from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.completion import channel_names
@@ -162,7 +161,7 @@ def list_channels(
 
     found = with_admin(session, work)
     if sizes:
-        print_sizes(session, [_facts(info) for info in found])
+        print_sizes(session, [(info, _facts(info)) for info in found])
     elif session.is_json:
         print_json([_facts(info) for info in found])
     else:
@@ -177,18 +176,11 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
-        from woodpecker.streaming.core.records import partition_name
-        from woodpecker.streaming.requests import GetReadPoint, ListCursors, Locate
+        from woodpecker.streaming.requests import ListCursors
 
         info = await admin.channel(name)
         what = f"describe channel {name!r}"
-        parts = [info]
-        if info.partitions > 1:
-            names = [partition_name(name, number) for number in range(1, info.partitions)]
-            parts += (await admin.ask(Locate(names=names), what)).channels
-        points = [GetReadPoint(pchannel=one.pchannel, vcid=one.vcid) for one in parts]
-        asked = (admin.ask_owner(point.pchannel, point, what) for point in points)
-        first, *others = await asyncio.gather(*asked)
+        parts, (first, *others) = await read_points(admin, info, what)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
         place = first.position
@@ -208,11 +200,23 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     found = with_admin(session, work)
     if session.is_json:
         print_json(found)
-        return
+    else:
+        _print_description(name, found)
+
+
+def _print_description(name: str, found: dict[str, Any]) -> None:
+    from woodpecker.streaming.core.topic_attributes import ACTIVE_PREFIX
+
     del found["epoch"]  # for Kafka's clients only
     attributes, cursors, point = found.pop("attributes"), found.pop("cursors"), found["read_point"]
     found["read_point"] = f"seq {point['seq']}, tick {point['tick']}"
-    found["attributes"] = "\n".join(one_line(f"{key}={text}") for key, text in attributes.items())
+    found["attributes"] = "\n".join(
+        one_line(f"{key}={text}")
+        for key, text in attributes.items()
+        if not key.startswith(ACTIVE_PREFIX)
+    )
+    for key in ("retention_age_s", "retention_bytes"):
+        found[key] = policy.limit_text(found[key])
     found["cursors"] = "\n".join(
         f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
     )

@@ -96,4 +96,12 @@ def compaction_text(found: Compaction | None) -> str:
     """Describe a channel's compaction for people."""
     if found is None:
         return "off"
-    return "on, " + ", ".join(f"{name} {value}" for name, value in asdict(found).items())
+    values = asdict(found) | {"max_lag_ms": found.max_lag_ms or "no limit"}
+    return "on, " + ", ".join(f"{name} {value}" for name, value in values.items())
+
+
+def limit_text(limit: int | None) -> str:
+    """Describe a retention limit. Only Kafka can set 0, which the options use for no limit."""
+    if limit == 0:
+        return "keep nothing (Kafka's retention.bytes=0)"
+    return "no limit" if limit is None else str(limit)

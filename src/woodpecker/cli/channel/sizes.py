@@ -9,19 +9,43 @@ from typing import TYPE_CHECKING, Any
 
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.cli.common.stream_session import with_streaming
+from woodpecker.cli.common.stream_session import with_admin, with_streaming
 from woodpecker.errors import NotFound
+from woodpecker.runtime.waves import in_waves
 
 if TYPE_CHECKING:
+    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.requests import Channel, ReadPoint
 
 COUNT_FOR_S = 0.5  # each of two counts of a channel
 AT_ONCE = 8
 RATE_OVER_S = 60
 
 
-def print_sizes(session: Session, channels: Sequence[dict[str, Any]]) -> None:
-    """Count the messages of these channels, and print them with what is known."""
+async def read_points(
+    admin: AdminClient, info: Channel, what: str
+) -> tuple[list[Channel], list[ReadPoint]]:
+    """Return the partitions of a channel and the read point of each."""
+    from woodpecker.streaming.core.records import partition_name
+    from woodpecker.streaming.requests import GetReadPoint, Locate
+
+    parts = [info]
+    if info.partitions > 1:
+        names = [partition_name(info.name, number) for number in range(1, info.partitions)]
+        parts += (await admin.ask(Locate(names=names), what)).channels
+    points = [GetReadPoint(pchannel=one.pchannel, vcid=one.vcid) for one in parts]
+    asked = (admin.ask_owner(point.pchannel, point, what) for point in points)
+    return parts, await asyncio.gather(*asked)
+
+
+def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]]]) -> None:
+    """Count the messages of these channels, and print them with the facts given for each."""
+
+    async def measure(admin: AdminClient) -> list[dict[str, Any] | None]:
+        return await in_waves(lambda one: _with_stored_bytes(admin, *one), listed, AT_ONCE)
+
+    channels = [facts for facts in with_admin(session, measure) if facts is not None]
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
         found = []
@@ -34,8 +58,19 @@ def print_sizes(session: Session, channels: Sequence[dict[str, Any]]) -> None:
     if session.is_json:
         print_json(found)
         return
-    head = ("name", "messages", "size", "messages/s")
+    head = ("name", "messages", "size", "messages/s", "stored")
     print_table(head, [_row(facts) for facts in found])
+
+
+async def _with_stored_bytes(
+    admin: AdminClient, info: Channel, facts: dict[str, Any]
+) -> dict[str, Any] | None:
+    """Add the size that the channel takes in the store, or return None if it was deleted."""
+    try:
+        _, points = await read_points(admin, info, f"size of channel {info.name!r}")
+    except NotFound:
+        return None
+    return {**facts, "stored_bytes": sum(one.stored_bytes for one in points)}
 
 
 async def _counted(client: StreamingClient, facts: dict[str, Any]) -> dict[str, Any] | None:
@@ -57,7 +92,8 @@ async def _counted(client: StreamingClient, facts: dict[str, Any]) -> dict[str, 
     }
 
 
-def _row(facts: dict[str, Any]) -> tuple[str, str, str, str]:
+def _row(facts: dict[str, Any]) -> tuple[str, ...]:
     over = "" if facts["is_exact"] else "over "
     size, rate = bytes_text(facts["bytes"]), f"{facts['messages_s']:.1f}"
-    return facts["name"], f"{over}{facts['messages']}", over + size, over + rate
+    stored = bytes_text(facts["stored_bytes"])
+    return facts["name"], f"{over}{facts['messages']}", over + size, over + rate, stored

@@ -29,6 +29,8 @@ from woodpecker.errors import InvalidRequest
 PANEL = "Options of every command"
 _BELOW_ZERO = re.compile(r"-\d")
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a command line
+# Other flags were released with the rule that the last of two opposites wins.
+_NEVER_BOTH = {"--compact"}
 # Paths and the contents of messages may be any bytes. Everything else is text.
 _ANY_BYTES = {
     "file", "--message", "--entry", "--payload", "--key", "--property", "--template",
@@ -165,7 +167,16 @@ class Command(TyperCommand):
         }
         if not ctx.resilient_parsing:
             self._warn_of_repeats(args, with_value)
+            self._check_opposites(args)
         return super().parse_args(ctx, arguments_last(args, with_value))
+
+    def _check_opposites(self, args: Sequence[str]) -> None:
+        """The parser silently keeps the last of ``--x`` and ``--no-x``. Raises: InvalidRequest."""
+        words = set(takewhile(lambda each: each != "--", args))
+        for parameter in self.params:
+            both = [*parameter.opts[:1], *parameter.secondary_opts[:1]]
+            if both[0] in _NEVER_BOTH and len(words.intersection(both)) == 2:
+                raise InvalidRequest(f"{' and '.join(both)} contradict each other: give only one")
 
     def _warn_of_repeats(self, args: Sequence[str], with_value: set[str]) -> None:
         """The parser silently keeps the last value of an option that takes only one."""

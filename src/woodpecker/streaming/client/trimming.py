@@ -6,10 +6,12 @@ A subscription that has nothing left below the new beginning is moved there firs
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import Fenced, NotFound, OutOfRange
-from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
+from woodpecker.streaming.client.places import start_at
+from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
 
@@ -22,7 +24,7 @@ class ChannelTrim:
 
     Attributes:
         position: of the first message that is kept, or the end; of several partitions that in the first one.
-        messages, bytes: what goes; ``bytes`` counts payloads.
+        messages, bytes: what goes, including expired messages that a subscription holds. ``bytes`` counts payloads.
         is_exact: False: there was no time to count all, so it is more.
         held_by: the subscription that kept it from going further, with ``hold``.
         behind: subscriptions that have not acknowledged all that goes. They get ``OutOfRange`` until they are reset.
@@ -61,7 +63,7 @@ async def trim(
     if hold and behind:
         lowest = min(behind, key=lambda one: one.done)
         place, held_by, behind = replace(lowest.done, index=0), lowest.cursor, []
-    gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s)
+    gone = await _count_dropped(standing, behind, place, count_for_s)
     if not dry_run:
         for one in cursors:
             if one.done < place and one not in behind:
@@ -76,6 +78,18 @@ async def trim(
         behind=tuple(one.cursor for one in behind),
         dry_run=dry_run,
     )
+
+
+async def _count_dropped(
+    standing: SubscriptionAdmin, behind: Sequence[CursorState], place: Position, count_for_s: float
+) -> Lag:
+    """Count the messages below ``place``, including expired ones that a subscription holds."""
+    unexpired = await standing.first_from(BEGINNING) if behind else place
+    for held in sorted(one.done for one in behind if one.done < unexpired):
+        # A subscription whose position is gone already cannot lose anything more.
+        with suppress(OutOfRange):
+            return await standing.count(start_at(held), place, ANYTHING, count_for_s)
+    return await standing.count(BEGINNING, place, ANYTHING, count_for_s)
 
 
 async def _place(standing: SubscriptionAdmin, start: Start) -> Position:

@@ -18,7 +18,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
-from woodpecker.streaming.coordinator.policies import as_settings, send_policy
+from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
 from woodpecker.streaming.core import topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.records import Life, VchannelRecord
@@ -79,6 +79,7 @@ class Changes:
             raise is_partition(record)
         request = as_settings(request, record)
         attributes, age_s = _changed(record, request)
+        check_lags(request, record.attributes, attributes)
         count = await self._grow(record, request.partitions)
         must_check = count > record.partitions or bool(request.activate)
         version = await self._set_policy(record, attributes, must_check=must_check)

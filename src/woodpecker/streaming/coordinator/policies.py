@@ -15,7 +15,14 @@ from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_attributes import PREFIX, Attributes
-from woodpecker.streaming.core.topic_policy import Options, marked, settings_for
+from woodpecker.streaming.core.topic_policy import (
+    MAX_LAG,
+    MIN_LAG,
+    Options,
+    lag_problem,
+    marked,
+    settings_for,
+)
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel
@@ -54,7 +61,14 @@ def first_attributes(request: CreateChannel) -> Attributes:
     settings = settings_for(options, request.attributes, None)
     after = dict(request.attributes) | {PREFIX + name: value for name, value in settings.items()}
     kept = tuple((name, value) for name, value in after.items() if value is not None)
+    check_lags(request, (), kept)
     return marked((), kept, (*request.activate, *settings))
+
+
+def check_lags(request: Request, before: Attributes, after: Attributes) -> None:
+    """Refuse a request that activates contradictory compaction lags. Raises: Refused: INVALID."""
+    if {MIN_LAG, MAX_LAG}.intersection(request.activate) and (text := lag_problem(before, after)):
+        raise _invalid(text)
 
 
 def as_settings(request: ChangeChannel, record: VchannelRecord) -> ChangeChannel:

@@ -83,22 +83,25 @@ def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> Cut | None:
 
 
 def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
-    """Return the size of the messages that a channel keeps, in its archive and in the log.
+    """Return the size of a channel for quotas, in its archive and in the log.
 
     Expired messages count until the slice or the stretch of the log that holds them has expired.
+    After that they do not count even if a subscription holds them, so that a stalled subscriber
+    cannot stop the producers of a channel with a retention age.
 
     Args:
         earliest: the first seq of the log.
     """
     in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
-    return archived_bytes(fold, vcid, now_us) + size_of(in_log)
-
-
-def archived_bytes(fold: Fold, vcid: int, now_us: int) -> int:
-    """Return the part of ``stored_bytes`` that is in the channel's archive."""
     archive = fold.archives.of(vcid)
     expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]
-    return archive.content_bytes - sum(one.content_bytes for one in expired)
+    return archive.content_bytes - sum(one.content_bytes for one in expired) + size_of(in_log)
+
+
+def occupied_bytes(fold: Fold, vcid: int, *, earliest: int) -> int:
+    """Like ``stored_bytes``, but also count expired messages that have not been removed yet."""
+    in_log = left(fold.kept.get(vcid, ()), earliest)
+    return fold.archives.of(vcid).content_bytes + size_of(in_log)
 
 
 def _oldest_tick(fold: Fold, vcid: int, now_us: int) -> int:

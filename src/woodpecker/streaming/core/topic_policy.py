@@ -58,6 +58,25 @@ def policy_of(attributes: Attributes, version: int = 0) -> Policy:
     )
 
 
+def lag_problem(before: Attributes, after: Attributes) -> str:
+    """Say why a change makes the two compaction lags contradict each other, or return "".
+
+    Lags that stay as they are always pass, because earlier releases stored any values.
+    """
+    least_ms, most_ms = _lags(after)
+    if least_ms <= most_ms or (least_ms, most_ms) == _lags(before):
+        return ""
+    return (
+        f"{MIN_LAG}={least_ms} is more than {MAX_LAG}={most_ms}: lower the minimum compaction lag "
+        "or raise the maximum"
+    )
+
+
+def _lags(attributes: Attributes) -> tuple[int, int]:
+    values = dict(attributes)
+    return _whole(values.get(PREFIX + MIN_LAG), 0), _whole(values.get(PREFIX + MAX_LAG), LONG_MAX)
+
+
 def marked(before: Attributes, after: Attributes, activate: Collection[str]) -> Attributes:
     """Return ``after`` with the right marks [C65]. A setting stays active when its value changes."""
     active, values = {*active_settings(before), *activate}, dict(after)

@@ -12,7 +12,7 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep
-from woodpecker.streaming.core.expiry import archived_bytes, stored_bytes
+from woodpecker.streaming.core.expiry import occupied_bytes
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.orders import (
     Write,
@@ -47,15 +47,14 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     # Slices hold nothing but the channel's own messages.
     sliced = leader.slices.read_bytes[request.vcid]
     read_bytes, own_bytes = read_bytes + sliced, own_bytes + sliced
-    fold, now_us = leader.sequencer.fold, leader.sequencer.age_clock_us
-    stored = stored_bytes(fold, request.vcid, earliest=leader.earliest, now_us=now_us)
+    fold = leader.sequencer.fold
     return requests.ReadPoint(
         position=position,
         read_bytes=read_bytes,
         own_bytes=own_bytes,
         stable=stable,
-        stored_bytes=stored,
-        archived_bytes=archived_bytes(fold, request.vcid, now_us),
+        stored_bytes=occupied_bytes(fold, request.vcid, earliest=leader.earliest),
+        archived_bytes=fold.archives.of(request.vcid).content_bytes,
     )
 
 
