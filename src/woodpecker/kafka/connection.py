@@ -185,6 +185,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _leave(self) -> None:
         self._connections.discard(self)
+        for task in self.session.tasks:
+            task.cancel()
         if self._worker is not None:
             # Responses that wait for the log finish by themselves.
             self._worker.cancel()

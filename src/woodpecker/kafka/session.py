@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
+from typing import Any
 
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
@@ -34,6 +36,7 @@ class Session:
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
+        tasks: Work that only serves a response, and so ends with the connection.
         on_close: Is called when the connection has ended, to release what it holds.
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
@@ -58,6 +61,7 @@ class Session:
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     has_added_offsets: bool = False
+    tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     on_close: Callable[[], None] = lambda: None
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)

@@ -9,6 +9,9 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
 from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.testing.virtual import on_virtual_time
@@ -62,3 +65,23 @@ async def test_a_producer_that_stalls_after_adding_offsets_is_disconnected_and_c
         assert not any(wire.is_closed for wire in finished.wires.values())
         assert not await stalled.end()
         assert await state_of(cluster) == ([b"x"], [b"x"], 7)
+
+
+@on_virtual_time
+async def test_a_request_for_offsets_is_not_retried_after_its_client_has_left():
+    async with a_service() as service:
+        attempts = []
+
+        async def unavailable(group):
+            attempts.append(group)
+            raise Refused(Error.LEADER_NOT_AVAILABLE, "its coordinator is moving")
+
+        service.context.groups.committed = unavailable
+        client = service.connect()
+        client.send(OffsetFetchRequest(group_id="g"))
+        await service.runtime.sleep_ms(2_000)
+        client.close()
+        await service.runtime.sleep_ms(10)
+        before = len(attempts)
+        await service.runtime.sleep_ms(20_000)
+        assert len(attempts) == before > 1

@@ -41,6 +41,8 @@ async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
     """
     respond = _fetch_many if context.session.version >= MANY_GROUPS_VERSION else _fetch_one
     task = context.runtime.spawn(respond(context, request), "kafka committed offsets")
+    context.session.tasks.add(task)
+    task.add_done_callback(context.session.tasks.discard)
     return Later(iter([task]), task.result)
 
 
