@@ -9,6 +9,7 @@ from woodpecker.testing.sim.mutants import all_mutants
 from woodpecker.testing.sim.run import run_seed
 
 LATE_CONSUMER = 286  # a consumer begins while its stream is ending
+SLOW_FETCH = 383  # one Fetch meets many native transactions, and none of them is cached
 
 FOUND_BY_SEED = {
     "kafka_takes_abandoned_requests": 20,
@@ -21,7 +22,7 @@ FOUND_BY_SEED = {
 }
 
 
-@pytest.mark.parametrize("seed", [*range(20), LATE_CONSUMER])
+@pytest.mark.parametrize("seed", [*range(20), LATE_CONSUMER, SLOW_FETCH])
 def test_a_seed_of_kafka_applications_is_sound(seed):
     result = run_seed(seed, kind="kafka")
     assert result.is_good, result.violations

@@ -118,6 +118,10 @@ class BatchFetcher:
                 is_wanted = _holds(meta, found.next)
                 if is_wanted and (not await self._take(found, piece) or found.next >= end):
                     return _before(meta) if _holds(meta, found.next) else _after(meta)
+                # Each native transaction may need a read of its own. Many of them would outlast the
+                # client's timeout, and every retry would begin with the first again.
+                if is_wanted and _is_commit(meta) and leader.runtime.monotonic_ms() >= until_ms:
+                    return _after(meta)
             if found.batches or leader.runtime.monotonic_ms() >= until_ms:
                 break
             await leader.runtime.sleep_ms(0)
@@ -208,6 +212,11 @@ class BatchFetcher:
         if visibility is Visibility.PASSED:
             raise OutOfRange(f"the batch at seq {meta.seq} has left the log")
         return visibility is Visibility.ABORTED
+
+
+def _is_commit(meta: BatchMeta) -> bool:
+    body = meta.column.body
+    return isinstance(body, Data) and body.commit
 
 
 def _before(meta: BatchMeta) -> Place:
