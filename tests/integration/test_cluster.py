@@ -14,6 +14,7 @@ from tests.integration.cluster_kit import (
     clean_env,
     command,
     dev_cluster,
+    quick_command,
     read_all,
 )
 
@@ -247,9 +248,10 @@ async def test_segments_and_their_replicas_are_shown(cluster) -> None:
         await writer.append(b"paid")
         await cluster.nodes[2].kill()
         await writer.append(b"packed")
-        shown = json.loads(
-            await asyncio.to_thread(command, *store, "segment", "show", "orders", "0")
-        )
+        # Three seconds after the kill, the writer leaves this segment and the nodes seal it. On a
+        # busy machine, starting a process can take that long. This call blocks the event loop, so
+        # the writer does nothing meanwhile.
+        shown = json.loads(quick_command(*store, "segment", "show", "orders", "0"))
         by_node = {replica["node"]: replica for replica in shown["replicas"]}
         assert by_node["node-1"]["last"] == 1 and by_node["node-1"]["lag_blocks"] == 0
         assert by_node["node-3"]["last"] is None and by_node["node-3"]["note"]
