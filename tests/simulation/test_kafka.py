@@ -15,7 +15,7 @@ FOUND_BY_SEED = {
     "kafka_takes_abandoned_requests": 20,
     "kafka_timeout_keeps_the_epoch": 1,
     "kafka_shows_aborted_batches": 1,
-    "kafka_archive_passes_open_transactions": 0,
+    "kafka_archive_passes_open_transactions": 1,
     "kafka_tombstones_go_at_once": 16,
     "kafka_compaction_keeps_the_oldest": 0,
     "kafka_never_sweeps": 8,
