@@ -34,14 +34,17 @@ class Expiring(Topic):
         mark = secrets.token_hex(16)
         day.shell.create(CLICKS, Topic(partitions=3, retention_s=1))
         day.shell.produce(CLICKS, [(f"user-{number}", mark) for number in range(8)])
-        asyncio.run(_until_gone(day.service.location, mark.encode()))
+        asyncio.run(_until_gone(day.service.location, day.operator, mark.encode()))
         assert day.shell.consume(CLICKS) == []
         day.shell.delete(CLICKS)
         self._has_expired = True
 
 
-async def _until_gone(location, mark):
-    connected = wp.connect(location.store, metadata=location.metadata, background=False)
+async def _until_gone(location, login, mark):
+    # In mode quorum, the end of a log is read from the members' journals.
+    connected = wp.connect(
+        location.store, metadata=location.metadata, background=False, **login.settings
+    )
     async with asyncio.timeout(TIMEOUT_S), connected as store:
         while await _is_stored(store, mark):
             await asyncio.sleep(0.5)
