@@ -3,7 +3,8 @@
 A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 digest of the rest.
 The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
 The format is the feature level of the log, so that every release that knows the level can read it.
-Format 1 ends before ``counted_from``, and format 2 ends with ``kept``.
+Format 1 ends before ``counted_from``, format 2 ends with ``kept``, and format 3 with
+``consumer_groups``.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -25,13 +26,14 @@ from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.kept import Marks
+from woodpecker.streaming.core.queue_records import QueueRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn_records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 3
+FORMAT = 4
 ROWS_A_STEP = 200
 _DIGEST_AT = 5
 _BODY_AT = 21
@@ -71,6 +73,7 @@ class _Fold(msgspec.Struct, array_like=True):
     aborted_txns: list[msgspec.Raw] = []
     pending_offsets: list[msgspec.Raw] = []
     consumer_groups: list[msgspec.Raw] = []
+    queues: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -93,9 +96,10 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "aborted_txns": msgspec.msgpack.Decoder(tuple[tuple[int, int, int], AbortedTxn]).decode,
     "pending_offsets": msgspec.msgpack.Decoder(tuple[str, tuple[PendingOffset, ...]]).decode,
     "consumer_groups": msgspec.msgpack.Decoder(tuple[str, ConsumerGroup]).decode,
+    "queues": msgspec.msgpack.Decoder(tuple[tuple[int, str], QueueRow]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
-_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS}  # by format
+_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS[:31], 4: _FIELDS}  # by format
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -17,7 +17,13 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import archive_records, batch_meta, group_members, txn_records
+from woodpecker.streaming.core import (
+    archive_records,
+    batch_meta,
+    group_members,
+    queue_records,
+    txn_records,
+)
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
 from woodpecker.streaming.core.values import Properties
 
@@ -208,6 +214,10 @@ _KINDS = (
     _kind(38 | REQUIRED, txn_records.TxnForget),
     _kind(45 | REQUIRED, group_members.SetMember),
     _kind(46 | REQUIRED, group_members.RemoveMember),
+    _kind(50 | REQUIRED, queue_records.StartQueue),
+    _kind(51 | REQUIRED, queue_records.ConfigureQueue),
+    _kind(52 | REQUIRED, queue_records.DeleteQueue),
+    _kind(53 | REQUIRED, queue_records.QueueProgress),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

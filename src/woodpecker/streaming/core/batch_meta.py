@@ -13,6 +13,7 @@ from msgspec import Struct
 from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation
+from woodpecker.streaming.core.queue_records import QueueRecord
 from woodpecker.streaming.core.txn_records import TxnRecord
 
 NO_TXN = -1
@@ -206,6 +207,7 @@ Body = (
     | ChangeArchives
     | TxnRecord
     | MemberRecord
+    | QueueRecord
 )  # fmt: skip
 
 

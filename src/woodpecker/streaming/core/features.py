@@ -5,6 +5,7 @@
 2      offsets are counted, Kafka's batches and groups, channels with partitions, names with ``_``;
        etcd says who lives, and records of processes stand still; in buckets they are rewritten rarely
 3      the archive, compaction and retention by size; Kafka's transactions and its consumer protocol
+4      work queues: shared subscriptions and Kafka's share groups
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -17,10 +18,11 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 3  # what this version knows
+FIRST, LEVEL = 1, 4  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
+QUEUES = 4
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -24,6 +24,7 @@ from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Dat
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
+from woodpecker.streaming.core.queue_records import QueueRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
     ObjectTable,
@@ -45,6 +46,7 @@ from woodpecker.streaming.core.tables.participants import (
     PendingOffsetTable,
 )
 from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
+from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.streaming.core.tables.sizes import SizeTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
@@ -90,6 +92,7 @@ class Fold:
     aborted_txns: AbortedTxnTable = field(default_factory=AbortedTxnTable)
     pending_offsets: PendingOffsetTable = field(default_factory=PendingOffsetTable)
     consumer_groups: ConsumerGroupTable = field(default_factory=ConsumerGroupTable)
+    queues: QueueTable = field(default_factory=QueueTable)
 
     @property
     def low(self) -> int:
@@ -147,6 +150,8 @@ class Fold:
 
     def _apply_control(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
+            case _ if isinstance(body, QueueRecord):
+                self.queues.apply(body, meta.tick, self.vchannels)
             case kinds.Term():
                 self._begin_term(meta, body)
             case kinds.Close():
@@ -220,6 +225,7 @@ class Fold:
         self.open_txns.pop(vcid, None)
         self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)
+        self.queues.drop_channel(vcid)
         self.uncopied.pop(vcid, None)
         self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)
         self.archives.pop(vcid, None)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.golden import group_samples
+from tests.golden import group_samples, queue_samples
 from tests.unit.streaming.core.stories import acts, played
 
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -82,6 +82,7 @@ BODIES: list[Body] = [
     ChangeArchives(extensions=(Extension(1, 2, 3, 4, 3),)),
     group_samples.SET_MEMBER.body,
     group_samples.REMOVE_MEMBER.body,
+    *queue_samples.BODIES,
     txn.TxnEpoch(transactional_id="t", producer=7, epoch=1, timeout_ms=9, log_id="l"),
     txn.TxnAdd(transactional_id="t", participants=(txn.Participant("p0", "a", 1),)),
     txn.TxnDecision(transactional_id="t", is_commit=True),
@@ -147,10 +148,10 @@ def test_deep_nonsense_is_refused() -> None:
 
 def test_kinds_of_later_versions() -> None:
     row = msgspec.msgpack.encode([4, 99, 2, 1, "more", {"a": 1}])
-    passed = decode_column(bytes((FORMAT, 0x33)) + row)
+    passed = decode_column(bytes((FORMAT, 0x7F)) + row)
     assert passed == StreamColumn(term=4, limit=99, low=2, vcid=1, body=Null())
-    with pytest.raises(InvalidRequest, match="kind 51"):
-        decode_column(bytes((FORMAT, 0x33 | REQUIRED)) + row)
+    with pytest.raises(InvalidRequest, match="kind 127"):
+        decode_column(bytes((FORMAT, 0x7F | REQUIRED)) + row)
     with pytest.raises(InvalidRequest, match="format 2"):
         decode_column(b"\x02\x80" + row)
 

@@ -1,0 +1,124 @@
+"""The work queues of the channels.
+
+- [C83] A queue's row holds all that must survive its leader: where it starts, what is finished or
+  rejected, and the delivery counts and delays of returned messages.
+- [C85] Progress counts only in the generation in which its messages were delivered. A rejected
+  message is finished only as a dead letter, and a finished one never comes back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from woodpecker.streaming.core.queue_records import (
+    ConfigureQueue,
+    DeleteQueue,
+    QueueProgress,
+    QueueRecord,
+    QueueRow,
+    StartQueue,
+)
+from woodpecker.streaming.core.spans import Range, Spans, count_of, include, missing, overlapping
+from woodpecker.streaming.core.tables.base import Table
+
+V = TypeVar("V")
+_Rows = tuple[tuple[int, int, V], ...]
+
+
+class QueueTable(Table[tuple[int, str], QueueRow]):
+    """Holds each queue by the vcid of its channel and its name."""
+
+    def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
+        """Change the queue that the record names, if its channel exists."""
+        key = (record.channel, record.name)
+        row = self.get(key)
+        if isinstance(record, StartQueue):
+            if record.channel in channels:
+                self[key] = started(row, record, tick)
+        elif row is None:
+            return
+        elif isinstance(record, DeleteQueue):
+            del self[key]
+        elif isinstance(record, ConfigureQueue):
+            self[key] = replace(row, settings=record.settings)
+        elif is_current(row, record.generation):
+            self[key] = progressed(row, record)
+
+    def drop_channel(self, vcid: int) -> None:
+        """Remove the queues of a deleted channel."""
+        for key in [key for key in self if key[0] == vcid]:
+            del self[key]
+
+
+def started(before: QueueRow | None, record: StartQueue, tick: int) -> QueueRow:
+    """Return the row of a queue that was created or reset."""
+    if before is None:
+        return QueueRow(settings=record.settings, generation=tick, first=record.first)
+    # A restore may have put the generation ahead of the ticks.
+    generation = max(tick, before.generation + 1)
+    return QueueRow(
+        settings=record.settings, generation=generation, first=record.first, dead=before.dead
+    )
+
+
+def is_current(row: QueueRow, generation: int) -> bool:
+    """Return whether progress of this generation counts [C85]."""
+    return generation == row.generation
+
+
+def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
+    """Return the row after a record of its own generation."""
+    # The offsets below ``first`` are treated as one more finished range, which begins at -1.
+    finished = [(-1, row.first), *row.finished]
+    rejected = _with(row.rejected, record.rejected, finished)
+    returned = _with(row.returned, record.returned, finished)
+    done = [part for one in record.finished for part in missing(rejected, *one)]
+    for first, end in done:
+        include(finished, first, end)
+    dead = row.dead
+    for first, end in record.dead:
+        dead += count_of(missing(finished, first, end))
+        include(finished, first, end)
+    if returned:
+        again = [part for a, b, _ in record.returned for part in _overlap(rejected, a, b)]
+        closed = [*done, *record.dead, *(one[:2] for one in record.rejected), *again]
+        returned = _without(returned, closed)
+    return QueueRow(
+        settings=row.settings,
+        generation=row.generation,
+        first=finished[0][1],
+        finished=tuple(finished[1:]),
+        returned=returned,
+        rejected=_without(rejected, record.dead),
+        dead=dead,
+    )
+
+
+def _overlap(rows: _Rows[V], first: int, end: int) -> list[Range]:
+    low, high = overlapping(rows, first, end)
+    return [row[:2] for row in rows[low:high]]
+
+
+def _with(rows: _Rows[V], added: _Rows[V], finished: list[Range]) -> _Rows[V]:
+    """Add rows, or the parts of them that are unfinished. They replace what is there."""
+    if not added:
+        return rows
+    spans = Spans(rows, count=0)
+    for first, end, value in added:
+        for part in missing(finished, first, end):
+            spans.take(*part)
+            spans.put(*part, value)
+    return tuple(spans.rows)
+
+
+def _without(rows: _Rows[V], ranges: Iterable[Range]) -> _Rows[V]:
+    hit = [one for one in ranges if _overlap(rows, *one)] if rows else ()
+    if not hit:
+        return rows
+    spans = Spans(rows, count=0)
+    for first, end in hit:
+        spans.take(first, end)
+    return tuple(spans.rows)

@@ -1,0 +1,40 @@
+"""The records of work queues."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.batch_meta import StreamColumn
+from woodpecker.streaming.core.queue_records import (
+    ConfigureQueue,
+    DeleteQueue,
+    QueueProgress,
+    QueueSettings,
+    Rejection,
+    Return,
+    StartQueue,
+)
+from woodpecker.streaming.core.values import Where
+
+SETTINGS = QueueSettings(
+    ack_wait_ms=5_000,
+    max_deliveries=5,
+    dead_letters="failed",
+    is_ordered=True,
+    where=Where(type="png", key=b"k", properties=((b"a", b"b"),)),
+    is_committed=False,
+    holds=False,
+)
+BODIES = [
+    StartQueue(channel=7, name="resize", settings=QueueSettings(), first=3),
+    ConfigureQueue(channel=7, name="resize", settings=SETTINGS),
+    QueueProgress(
+        channel=7,
+        name="resize",
+        generation=11,
+        finished=((3, 5), (9, 12)),
+        returned=((5, 7, Return(2, 1_700_000_000_000, is_alone=True)),),
+        rejected=((7, 8, Rejection(1, "no image")),),
+        dead=((20, 21),),
+    ),
+    DeleteQueue(channel=7, name="resize"),
+]
+COLUMNS = [StreamColumn(term=2, limit=90, low=5, body=body) for body in BODIES]
