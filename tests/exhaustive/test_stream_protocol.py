@@ -31,7 +31,7 @@ def test_the_rules_hold_in_every_order_of_events(world: World) -> None:
 @pytest.mark.parametrize("world", [w for w in WORLDS if w.is_large], ids=name)
 def test_the_rules_hold_in_large_worlds(world: World) -> None:
     result = world.explore()
-    assert result.is_complete, result.told()
+    assert world.holds(result), result.told()
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=name)

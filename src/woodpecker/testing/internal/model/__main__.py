@@ -61,7 +61,7 @@ def _show_world(world: World) -> bool:
     _say(world_row(world, result))
     if result.fault is not None:
         _say(result.told())
-    return result.is_complete
+    return world.holds(result)
 
 
 def _show_mutant(mutant: Mutant, *, stories: bool) -> bool:

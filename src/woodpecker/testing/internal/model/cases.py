@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from woodpecker.testing.internal.model.checker import Model, Result, explore
@@ -11,17 +12,26 @@ from woodpecker.testing.internal.model.checker import Model, Result, explore
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class World:
-    """A world that is explored to its last state. ``is_large``: minutes, not seconds."""
+    """A world that is explored to its last state, or to ``max_depth`` moves if it has too many.
+
+    A large world takes minutes instead of seconds.
+    """
 
     name: str
     make: Callable[[], Model[Any]]
     is_large: bool = False
     goal: Callable[[Any, Any], bool] | None = None  # (model, state): must stay within reach
+    max_depth: int | None = None
 
     def explore(self) -> Result:
-        """Visit every state."""
+        """Visit every state within the bound."""
         model, goal = self.make(), self.goal
-        return explore(model, goal=None if goal is None else lambda state: goal(model, state))
+        reached = None if goal is None else partial(goal, model)
+        return explore(model, goal=reached, max_depth=self.max_depth)
+
+    def holds(self, result: Result) -> bool:
+        """Whether a search saw all that it was meant to see, and no broken rule."""
+        return result.is_complete or (result.fault is None and result.depth == self.max_depth)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +60,7 @@ class Part:
 
 def world_row(world: World, result: Result) -> str:
     """A row of the table of worlds, in Markdown."""
-    ending = "holds" if result.is_complete else "not complete" if result.fault is None else "BROKEN"
+    ending = "holds" if world.holds(result) else "not complete" if result.fault is None else "BROKEN"
     cells = (world.name, f"{result.states:,}", f"{result.moves:,}", f"{result.depth}",
              f"{result.seconds:.1f}", ending)  # fmt: skip
     return f"| {' | '.join(cells)} |"

@@ -364,6 +364,7 @@ def _mutant(name: str, setup: Setup, *, ends: bool = False, **rules: object) -> 
     return cases.Mutant(name=name, make=partial(GroupModel, setup, changed), goal=goal)
 
 
+THREE = Setup(clients=3, deaths=1, crashes=1)
 GROUPS = cases.Part(
     name="stream-groups",
     worlds=(
@@ -372,7 +373,14 @@ GROUPS = cases.Part(
         _world(Setup(clients=2, crashes=1)),
         _world(Setup(clients=2, leaves=1)),
         _world(Setup(clients=2, crashes=1, leaves=1)),
-        _world(Setup(clients=3, deaths=1, crashes=1), is_large=True),
+        _world(Setup(clients=2, deaths=1, crashes=1, leaves=1), is_large=True),
+        # With three clients, a complete search takes gigabytes and does not end in 15 minutes.
+        cases.World(
+            name=f"{THREE}, up to 11 moves",
+            make=partial(GroupModel, THREE),
+            is_large=True,
+            max_depth=11,
+        ),
     ),
     mutants=(
         _mutant("answers before the record", Setup(crashes=1), step=answers_first),
