@@ -8,7 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.golden import archive_samples, group_samples, journal_sample, stream_samples, txn_samples
+from tests.golden import (
+    archive_samples,
+    group_samples,
+    journal_sample,
+    share_samples,
+    stream_samples,
+    txn_samples,
+)
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -349,6 +356,11 @@ BINARY = [
         file="stream-txn-checkpoint.v3",
         make=lambda: encode_checkpoint(txn_samples.FOLD),
         value=txn_samples.FOLD,
+    ),
+    Golden(
+        file="stream-share-columns.v1",
+        make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),
+        value=share_samples.COLUMNS,
     ),
     Golden(
         file="stream-policy.v1",

@@ -49,6 +49,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-set-member.v1": decode_column,
     "stream-remove-member.v1": decode_column,
     "stream-txn-columns.v1": decode_columns,
+    "stream-share-columns.v1": decode_columns,
     "stream-txn-checkpoint.v3": decode_checkpoint,
     "stream-policy.v1": decode_column,
     "stream-archive-changes.v1": decode_column,

@@ -31,7 +31,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
-from woodpecker.streaming import frames, requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -256,6 +256,10 @@ GRPC = {
     "WriteTxnMarkers": (
         NO_USER,
         fixed(txn_requests.WriteTxnMarkers(pchannel="p0", producer=1, number=1, is_commit=False)),
+    ),
+    "ConfigureShareGroup": (
+        NO_USER,
+        fixed(share_requests.ConfigureShareGroup(pchannel="p0", group="g")),
     ),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }

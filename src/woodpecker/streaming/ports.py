@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from woodpecker.streaming import frames, requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests
 from woodpecker.streaming.requests import Request
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
@@ -124,6 +124,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     txn_requests.VerifyTxn,
     txn_requests.WriteTxnMarkers,
     txn_requests.FindTxn,
+    share_requests.ConfigureShareGroup,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

@@ -27,6 +27,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.kept import Marks
 from woodpecker.streaming.core.queue_records import QueueRow
+from woodpecker.streaming.core.share_groups import ShareGroup
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
@@ -74,6 +75,7 @@ class _Fold(msgspec.Struct, array_like=True):
     pending_offsets: list[msgspec.Raw] = []
     consumer_groups: list[msgspec.Raw] = []
     queues: list[msgspec.Raw] = []
+    share_groups: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -97,6 +99,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "pending_offsets": msgspec.msgpack.Decoder(tuple[str, tuple[PendingOffset, ...]]).decode,
     "consumer_groups": msgspec.msgpack.Decoder(tuple[str, ConsumerGroup]).decode,
     "queues": msgspec.msgpack.Decoder(tuple[tuple[int, str], QueueRow]).decode,
+    "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 _NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS[:31], 4: _FIELDS}  # by format

@@ -22,6 +22,7 @@ from woodpecker.streaming.core import (
     batch_meta,
     group_members,
     queue_records,
+    share_groups,
     txn_records,
 )
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
@@ -218,6 +219,10 @@ _KINDS = (
     _kind(51 | REQUIRED, queue_records.ConfigureQueue),
     _kind(52 | REQUIRED, queue_records.DeleteQueue),
     _kind(53 | REQUIRED, queue_records.QueueProgress),
+    _kind(58 | REQUIRED, share_groups.SetShareSettings),
+    _kind(59 | REQUIRED, share_groups.CreateShareGroup),
+    _kind(60 | REQUIRED, share_groups.SetSharedTopic),
+    _kind(61 | REQUIRED, share_groups.DeleteShareGroup),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

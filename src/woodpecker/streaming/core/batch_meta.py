@@ -14,6 +14,7 @@ from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation
 from woodpecker.streaming.core.queue_records import QueueRecord
+from woodpecker.streaming.core.share_groups import ShareRecord
 from woodpecker.streaming.core.txn_records import TxnRecord
 
 NO_TXN = -1
@@ -208,6 +209,7 @@ Body = (
     | TxnRecord
     | MemberRecord
     | QueueRecord
+    | ShareRecord
 )  # fmt: skip
 
 

@@ -25,6 +25,7 @@ from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
 from woodpecker.streaming.core.queue_records import QueueRecord
+from woodpecker.streaming.core.share_groups import ShareRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
     ObjectTable,
@@ -47,6 +48,7 @@ from woodpecker.streaming.core.tables.participants import (
 )
 from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
 from woodpecker.streaming.core.tables.queues import QueueTable
+from woodpecker.streaming.core.tables.share_groups import ShareGroupTable
 from woodpecker.streaming.core.tables.sizes import SizeTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
@@ -93,6 +95,7 @@ class Fold:
     pending_offsets: PendingOffsetTable = field(default_factory=PendingOffsetTable)
     consumer_groups: ConsumerGroupTable = field(default_factory=ConsumerGroupTable)
     queues: QueueTable = field(default_factory=QueueTable)
+    share_groups: ShareGroupTable = field(default_factory=ShareGroupTable)
 
     @property
     def low(self) -> int:
@@ -152,6 +155,8 @@ class Fold:
         match body:
             case _ if isinstance(body, QueueRecord):
                 self.queues.apply(body, meta.tick, self.vchannels)
+            case _ if isinstance(body, ShareRecord):
+                self.share_groups.apply(body)
             case kinds.Term():
                 self._begin_term(meta, body)
             case kinds.Close():

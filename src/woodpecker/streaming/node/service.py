@@ -39,6 +39,7 @@ from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.node.sequencer import moved
+from woodpecker.streaming.node.share_groups import configure_share_group
 from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.txn.service import NodeTransactions
@@ -53,6 +54,7 @@ from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.streaming.share_requests import ConfigureShareGroup
 from woodpecker.streaming.txn_requests import TxnRequest
 
 Reply = TypeVar("Reply")
@@ -68,6 +70,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     requests.DeleteCursor: delete_cursor,
     requests.GetCommitted: committed,
     requests.Roll: roll,
+    ConfigureShareGroup: configure_share_group,
 }
 
 

@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from woodpecker.core.moved import mover
-from woodpecker.streaming import frames, requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests
 from woodpecker.streaming.core import refusals, values
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
@@ -53,7 +53,7 @@ _moved_messages = mover(frames.Messages)
 def _named() -> dict[str, type[Any]]:
     found = {
         kind.__name__: kind
-        for module in (values, refusals, frames, requests, txn_requests)
+        for module in (values, refusals, frames, requests, share_requests, txn_requests)
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)
     }

@@ -230,6 +230,34 @@ class TxnFound(_message.Message):
     is_unfinished: bool
     def __init__(self, is_unfinished: bool = ...) -> None: ...
 
+class ConfigureShareGroupRequest(_message.Message):
+    __slots__ = ("pchannel", "group", "settings", "without")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    group: str
+    settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
+    without: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ShareSetting(_message.Message):
+    __slots__ = ("name", "value")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    value: str
+    def __init__(self, name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+
+class ShareGroupSettings(_message.Message):
+    __slots__ = ("settings", "vcids")
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class AppendControlRequest(_message.Message):
     __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming import frames, requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -374,6 +374,12 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             pchannel="p0", transactional_id="t", producer=7, number=9, aborts=True
         ),
         txn_requests.TxnFound(is_unfinished=True),
+    ),
+    (
+        share_requests.ConfigureShareGroup(
+            pchannel="p0", group="g", settings=(("a", "b"),), without=["c"]
+        ),
+        share_requests.ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
     ),
     (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),
     (

@@ -25,7 +25,7 @@ from woodpecker.testing.conformance import stream_samples as samples
 
 PRODUCE = STREAMS[StreamKind.PRODUCE]
 CONSUME = STREAMS[StreamKind.CONSUME]
-PAIRS = {"SeqRange", "PositionRange", "Property", "Attribute", "TxnParticipant"}
+PAIRS = {"ShareSetting", "SeqRange", "PositionRange", "Property", "Attribute", "TxnParticipant"}
 WRAPPERS = {
     wrapper.message.DESCRIPTOR.name
     for method in STREAMS.values()

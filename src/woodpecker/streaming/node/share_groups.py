@@ -1,0 +1,31 @@
+"""Stores the settings of the share groups that a leader coordinates."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.features import QUEUES
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.share_requests import ConfigureShareGroup, ShareGroupSettings
+
+
+async def configure_share_group(
+    leader: PchannelLeader, request: ConfigureShareGroup
+) -> ShareGroupSettings:
+    """Apply changes that a Kafka server has validated, and return the durable settings.
+
+    Raises: Refused (MOVED, LATER, UNAVAILABLE).
+    """
+    if changes := dict.fromkeys(request.without) | dict(request.settings):
+        if not await leader.has_level(QUEUES):
+            text = f"the log of {leader.name} has not reached feature level {QUEUES} yet"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
+        if leader.refusal is not None:
+            raise Refused(leader.refusal)
+        leader.sequencer.write_control(SetShareSettings(group=request.group, changes=changes))
+    group = leader.sequencer.fold.share_groups.get(request.group, ShareGroup())
+    await leader.settled()
+    await leader.prove()
+    return ShareGroupSettings(
+        settings=tuple(group.settings.items()), vcids=[one.vcid for one in group.topics.values()]
+    )
