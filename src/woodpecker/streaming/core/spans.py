@@ -101,7 +101,7 @@ class Spans(Generic[V]):
     def overlaps(self, first: int, end: int) -> bool:
         """Return whether any offset of a range has a value."""
         row = self.first_from(first)
-        return row is not None and row[0] < end
+        return row is not None and max(row[0], first) < end
 
     def within(self, first: int, end: int) -> list[tuple[int, int, V]]:
         """Return the rows in a range, cut to its bounds."""
