@@ -11,12 +11,13 @@ import pytest
 
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming import frames, ports
+from woodpecker.streaming import frames, ports, work_frames
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import Route
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.conformance import stream_samples as samples
+from woodpecker.testing.conformance import work_samples
 from woodpecker.testing.conformance.stream_transport import StreamTransportSuite
 from woodpecker.testing.servers.certificates import make_certificates
 
@@ -123,6 +124,8 @@ def test_there_is_a_sample_of_every_frame_and_request():
         (frames.ProduceDown, samples.PRODUCE_DOWN),
         (frames.ConsumeUp, samples.CONSUME_UP),
         (frames.ConsumeDown, samples.CONSUME_DOWN),
+        (work_frames.WorkUp, work_samples.WORK_UP),
+        (work_frames.WorkDown, work_samples.WORK_DOWN),
         (frames.DiscoverUp, samples.DISCOVER_UP),
         (frames.DiscoverDown, samples.DISCOVER_DOWN),
     ):

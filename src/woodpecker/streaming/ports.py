@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from woodpecker.streaming import frames, requests, share_requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests, work_frames
 from woodpecker.streaming.requests import Request
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
@@ -49,6 +49,9 @@ class Endpoint(Protocol):
 
     def consume(self) -> Stream[frames.ConsumeUp, frames.ConsumeDown]:
         """HandlerService.Consume."""
+
+    def work(self) -> Stream[work_frames.WorkUp, work_frames.WorkDown]:
+        """HandlerService.Work."""
 
     def discover(self) -> Stream[frames.DiscoverUp, frames.DiscoverDown]:
         """AssignmentService.Discover."""
@@ -110,6 +113,7 @@ class AssignmentServer(Protocol):
 HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.GetReadPoint,
     requests.DescribeTransaction,
+    work_frames.OpenShared,
     requests.OpenCursor,
     requests.CommitCursor,
     requests.ListCursors,

@@ -19,7 +19,7 @@ from woodpecker.metadata.proofs import is_same_store, is_written
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming import frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -183,6 +183,9 @@ class _Endpoint:
 
     def consume(self) -> Stream[frames.ConsumeUp, frames.ConsumeDown]:
         return self._stream(self._endpoint.consume)
+
+    def work(self) -> Stream[work_frames.WorkUp, work_frames.WorkDown]:
+        return self._stream(self._endpoint.work)
 
     def discover(self) -> Stream[frames.DiscoverUp, frames.DiscoverDown]:
         return self._stream(self._endpoint.discover)

@@ -21,7 +21,7 @@ from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.streaming import frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
@@ -188,6 +188,9 @@ class GrpcEndpoint:
 
     def consume(self) -> Stream[frames.ConsumeUp, frames.ConsumeDown]:
         return self._open(StreamKind.CONSUME)
+
+    def work(self) -> Stream[work_frames.WorkUp, work_frames.WorkDown]:
+        return self._open(StreamKind.WORK)
 
     def discover(self) -> Stream[frames.DiscoverUp, frames.DiscoverDown]:
         return self._open(StreamKind.DISCOVER)

@@ -19,8 +19,9 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from woodpecker.core.moved import mover
-from woodpecker.streaming import frames, requests, share_requests, txn_requests
+from woodpecker.streaming import frames, requests, share_requests, txn_requests, work_frames
 from woodpecker.streaming.core import refusals, values
+from woodpecker.streaming.core.queue_records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
@@ -33,14 +34,16 @@ from woodpecker.streaming.v1 import (
     handler_pb2,
     manager_pb2,
     values_pb2,
+    work_pb2,
 )
 
 Put = Callable[[Any, Any], None]  # (message, value): sets one field
 Get = Callable[[Any], Any]  # message -> value of one field
 Shape = tuple[Put, Get]  # of a whole message
 
-FILES = (values_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2)
+FILES = (values_pb2, work_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2)
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
+    "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
     "EndForm": (EndForm, None),
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # of a newer server: nothing is known
@@ -53,7 +56,15 @@ _moved_messages = mover(frames.Messages)
 def _named() -> dict[str, type[Any]]:
     found = {
         kind.__name__: kind
-        for module in (values, refusals, frames, requests, share_requests, txn_requests)
+        for module in (
+            values,
+            refusals,
+            frames,
+            work_frames,
+            requests,
+            share_requests,
+            txn_requests,
+        )
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)
     }

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming import frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.auth.authorizer import INSIDE, PRINCIPAL, Principal
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
@@ -203,6 +203,9 @@ class MemoryEndpoint:
 
     def consume(self) -> Stream[frames.ConsumeUp, frames.ConsumeDown]:
         return self._open(StreamKind.CONSUME)
+
+    def work(self) -> Stream[work_frames.WorkUp, work_frames.WorkDown]:
+        return self._open(StreamKind.WORK)
 
     def discover(self) -> Stream[frames.DiscoverUp, frames.DiscoverDown]:
         return self._open(StreamKind.DISCOVER)

@@ -33,6 +33,7 @@ class StreamKind(StrEnum):
 
     PRODUCE = "Produce"
     CONSUME = "Consume"
+    WORK = "Work"
     STATUS = "Status"
     DISCOVER = "Discover"
 

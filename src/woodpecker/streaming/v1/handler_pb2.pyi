@@ -1,4 +1,5 @@
 from woodpecker.streaming.v1 import values_pb2 as _values_pb2
+from woodpecker.streaming.v1 import work_pb2 as _work_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -337,6 +338,46 @@ class ConsumerRefused(_message.Message):
     consumer: int
     refusal: _values_pb2.Refusal
     def __init__(self, consumer: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ...) -> None: ...
+
+class WorkUp(_message.Message):
+    __slots__ = ("work_hello", "join", "demand", "settle", "leave", "close", "required")
+    WORK_HELLO_FIELD_NUMBER: _ClassVar[int]
+    JOIN_FIELD_NUMBER: _ClassVar[int]
+    DEMAND_FIELD_NUMBER: _ClassVar[int]
+    SETTLE_FIELD_NUMBER: _ClassVar[int]
+    LEAVE_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_FIELD_NUMBER: _ClassVar[int]
+    REQUIRED_FIELD_NUMBER: _ClassVar[int]
+    work_hello: _work_pb2.WorkHello
+    join: _work_pb2.Join
+    demand: _work_pb2.Demand
+    settle: _work_pb2.Settle
+    leave: _work_pb2.Leave
+    close: _values_pb2.Close
+    required: bool
+    def __init__(self, work_hello: _Optional[_Union[_work_pb2.WorkHello, _Mapping]] = ..., join: _Optional[_Union[_work_pb2.Join, _Mapping]] = ..., demand: _Optional[_Union[_work_pb2.Demand, _Mapping]] = ..., settle: _Optional[_Union[_work_pb2.Settle, _Mapping]] = ..., leave: _Optional[_Union[_work_pb2.Leave, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., required: bool = ...) -> None: ...
+
+class WorkDown(_message.Message):
+    __slots__ = ("work_ready", "joined", "jobs", "settled", "worker_ended", "moved", "close", "closed", "required")
+    WORK_READY_FIELD_NUMBER: _ClassVar[int]
+    JOINED_FIELD_NUMBER: _ClassVar[int]
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    SETTLED_FIELD_NUMBER: _ClassVar[int]
+    WORKER_ENDED_FIELD_NUMBER: _ClassVar[int]
+    MOVED_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_FIELD_NUMBER: _ClassVar[int]
+    CLOSED_FIELD_NUMBER: _ClassVar[int]
+    REQUIRED_FIELD_NUMBER: _ClassVar[int]
+    work_ready: _work_pb2.WorkReady
+    joined: _work_pb2.Joined
+    jobs: _work_pb2.Jobs
+    settled: _work_pb2.Settled
+    worker_ended: _work_pb2.WorkerEnded
+    moved: Moved
+    close: _values_pb2.Close
+    closed: Closed
+    required: bool
+    def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class GetReadPointRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

@@ -18,6 +18,7 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.requests import Request
+from woodpecker.testing.conformance import work_samples
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
 BARE = Position(9)
@@ -253,6 +254,7 @@ _BROADCAST = requests.BroadcastInfo(
 _DONE = requests.Done()
 
 EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
+    *work_samples.EXCHANGES,
     (
         requests.GetReadPoint(pchannel="p0", vcid=5),
         requests.ReadPoint(

@@ -43,6 +43,21 @@ class _Place:
     position: Position = field(default=Position(-1))  # the last position reported
 
 
+def room_problem(leader: PchannelLeader, on_stream: int) -> Refusal | None:
+    """Return the refusal if a stream with so many consumers, or its leader, has no room for more."""
+    settings, here = leader.settings, leader.consumers
+    if on_stream >= settings.consumers_per_stream:
+        text = (
+            f"{on_stream} consumers are on this stream, no more are taken: end some, or open "
+            "another client"
+        )
+        return Refusal(kind=ErrorCode.INVALID, message=text)
+    if here >= settings.consumers_per_pchannel:
+        text = f"{leader.name} has {here} consumers, no more are taken now; come again"
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=FULL_MS)
+    return None
+
+
 class Consumption:
     """Serves one Consume stream, which carries any number of one client's consumers of a pchannel.
 
@@ -179,17 +194,7 @@ class Consumption:
                 f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes lets nothing pass"
             )
             return Refusal(kind=ErrorCode.INVALID, message=text)
-        settings, here = self._leader.settings, self._leader.consumers
-        if len(self._places) >= settings.consumers_per_stream:
-            text = (
-                f"{len(self._places)} consumers are on this stream, no more are taken: end some, or open "
-                "another client"
-            )
-            return Refusal(kind=ErrorCode.INVALID, message=text)
-        if here >= settings.consumers_per_pchannel:
-            text = f"{self._leader.name} has {here} consumers, no more are taken now; come again"
-            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=FULL_MS)
-        return None
+        return room_problem(self._leader, len(self._places))
 
     async def _begin(self, place: _Place) -> None:
         wish, leader = place.wish, self._leader

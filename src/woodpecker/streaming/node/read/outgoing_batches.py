@@ -257,7 +257,7 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     elif len(contents) == 1 and not delivery.is_joined:
         messages, cost_bytes = contents[0].messages, contents[0].size_bytes
     else:
-        messages = _joined_columns([content.messages for content in contents])
+        messages = joined_columns([content.messages for content in contents])
         if delivery.is_joined:
             messages = replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
@@ -319,7 +319,8 @@ def _pick(messages: Messages, chosen: Sequence[int]) -> Messages:
     )
 
 
-def _joined_columns(parts: Sequence[Messages]) -> Messages:
+def joined_columns(parts: Sequence[Messages]) -> Messages:
+    """Return the messages of all parts, in order."""
     keys: list[bytes] = []
     properties: list[Properties] = []
     types: list[str] = []

@@ -1,0 +1,156 @@
+"""The frames of a Work stream, on which workers take messages from shared subscriptions.
+
+A worker here is one program's connection to the queue of one partition. Messages are named by their
+offsets. docs/other-languages.md describes the conversation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.values import ANYTHING, Start, Where
+from woodpecker.streaming.frames import Close, Closed, Messages, Moved
+from woodpecker.streaming.requests import Request
+
+# The ``Refusal.reason`` of a NOT_FOUND that concerns the dead-letter channel. Its message says so too.
+NO_DEAD_LETTER_CHANNEL = "no dead-letter channel"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenShared(Request["SharedState"]):
+    """Creates a shared subscription in one partition, or changes its settings.
+
+    A setting that is None stays as it is, or gets its default. Without ``start``, a subscription
+    that does not exist is refused with NOT_FOUND.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    start: Start | None = None
+    ack_wait_ms: int | None = None
+    max_deliveries: int | None = None
+    dead_letters: str | None = None
+    ordered: bool | None = None
+    where: Where | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedState:
+    """The stored settings of a shared subscription."""
+
+    ack_wait_ms: int
+    max_deliveries: int = 0
+    dead_letters: str = ""
+    ordered: bool = False
+    where: Where = ANYTHING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkHello:
+    """The client's first frame. One stream to a pchannel's leader carries any number of workers."""
+
+    pchannel: str
+    term: int
+    incarnation: str
+    client: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkReady:
+    """The node's first frame."""
+
+    term: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Join:
+    """Adds a worker to an existing shared subscription.
+
+    After a broken stream, ``held`` names the messages of ``generation`` that it is still working on.
+    """
+
+    worker: int  # chosen by the client, unique on this stream
+    vcid: int
+    name: str
+    generation: int = 0
+    held: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Joined:
+    """Answers ``Join``."""
+
+    worker: int
+    generation: int
+    ack_wait_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Demand:
+    """Lets the node deliver until it has sent the worker ``total`` messages since ``Join``.
+
+    It is a total so that a lower one can withdraw credit while messages are on their way.
+    """
+
+    worker: int
+    total: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Jobs:
+    """Messages that are locked for this worker, in columns. ``indexes`` is empty if all are 0."""
+
+    worker: int
+    generation: int
+    ack_wait_ms: int
+    offsets: Sequence[int]
+    delivery_counts: Sequence[int]
+    messages: Messages
+    seqs: Sequence[int]
+    ticks: Sequence[int]
+    indexes: Sequence[int] = ()
+    size_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settle:
+    """Says what became of messages. If ``number`` is not 0, ``Settled`` answers it."""
+
+    worker: int
+    disposition: Disposition
+    generation: int
+    offsets: Sequence[int]
+    delay_ms: int = 0
+    reason: str = ""
+    number: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settled:
+    """The worker's ``Settle`` with this number is durable, and so are its earlier ones."""
+
+    worker: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leave:
+    """Removes a worker. Whatever it still holds returns without counting as a delivery."""
+
+    worker: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerEnded:
+    """A worker's last frame: a refusal, or the answer to ``Leave`` once all it settled is durable."""
+
+    worker: int
+    refusal: Refusal | None = None
+
+
+WorkUp = WorkHello | Join | Demand | Settle | Leave | Close
+WorkDown = WorkReady | Joined | Jobs | Settled | WorkerEnded | Moved | Close | Closed
