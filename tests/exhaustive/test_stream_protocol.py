@@ -1,8 +1,8 @@
 """Streaming, every order of events: the rules hold, and each rule left out is caught.
 
 ``python -m woodpecker.testing.model stream-produce`` (stream-ticks, stream-read, stream-tail,
-stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact, stream-archive)
-shows the numbers, with ``--stories`` the counter-examples.
+stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact, stream-archive,
+stream-queues) shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
+from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.tail import TAIL
@@ -26,4 +27,5 @@ PARTS = (
     COMPACTED,
     TRANSACTIONS,
     ARCHIVE,
+    QUEUES,
 )
