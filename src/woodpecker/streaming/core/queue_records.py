@@ -176,6 +176,14 @@ class QueueProgress(Struct, frozen=True, kw_only=True):
 QueueRecord = StartQueue | ConfigureQueue | DeleteQueue | QueueProgress
 
 
+def name_problem(name: str) -> str | None:
+    """Say what is wrong with the name of a new queue, or return None if it is valid."""
+    size = len(name.encode(errors="replace"))
+    if not 1 <= size <= NAME_MAX_BYTES:
+        return f"the name of a shared subscription takes 1 to {NAME_MAX_BYTES} bytes, not {size}"
+    return None
+
+
 def settings_problem(settings: QueueSettings) -> str | None:
     """Say what is wrong with the settings, or return None if they are valid."""
     if not 1 <= settings.ack_wait_ms <= LOCK_MAX_MS:

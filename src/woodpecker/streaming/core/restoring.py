@@ -4,6 +4,8 @@
 - [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. Logs are
   copied one after another, so a copy may hold a commit of messages that it does not hold. New messages would
   take their offsets, and the consumer would skip them.
+- [C85] After a restore or a loss, each queue begins a new generation. A worker may still hold a lost
+  message, and its acknowledgement would finish the new message that takes the same offset.
 - [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
 """
@@ -19,6 +21,7 @@ from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed, Group
+from woodpecker.streaming.core.queue_records import QueueRow
 from woodpecker.streaming.core.txn_records import PendingOffset
 from woodpecker.streaming.core.values import Position
 
@@ -58,6 +61,14 @@ def pending_within(
         else structs.replace(one, offset=ends[one.vcid], leader_epoch=-1)
         for one in pending
     )
+
+
+def queue_after_loss(row: QueueRow, now_us: int) -> QueueRow:
+    """The queue in a generation that no worker knows, not even from a reset that was lost [C85].
+
+    Its offsets need no correction, because its records follow its messages in the same log.
+    """
+    return structs.replace(row, generation=max(row.generation + 1, now_us))
 
 
 def subscription_within(record: CursorRecord, fold: Fold) -> CursorRecord:

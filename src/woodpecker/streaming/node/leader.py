@@ -38,6 +38,8 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.queues.leading import QueueLoad
+from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
@@ -76,6 +78,7 @@ class NodeContext:
     authorizer: Authorizer
     quotas: Quotas
     archive_budget: ArchiveBudget = field(default_factory=ArchiveBudget)
+    queue_load: QueueLoad = field(default_factory=QueueLoad)
 
 
 class Connected(Protocol):
@@ -147,6 +150,7 @@ class PchannelLeader:
         self.isolation = Isolation(fold)
         self.holds = HoldChanges()
         self.listeners = TailListeners()
+        self.queues = Queues(self, context.budget, context.queue_load)
         self.rate = RateState()
         self.counts = Counts(context.observer, name, self.runtime)
         self.consumers = 0  # on all streams, including consumers that are still starting
@@ -163,8 +167,7 @@ class PchannelLeader:
         self._signalled = -1
         self._room = asyncio.Event()
         self._growth = growth_of(writer)
-        self._level = level
-        self._level_looked_ms = 0.0
+        self._level, self._level_looked_ms = level, 0.0
 
     # --- starting and stopping ---
 
@@ -237,6 +240,7 @@ class PchannelLeader:
     def stop_admitting(self, why: str) -> None:
         """Refuse all further requests with MOVED."""
         self._closing = self._closing or moved(why)
+        self.queues.end(self._closing)
 
     def leave(self, term: int, address: str = "") -> None:
         """Send a Moved frame to every connected stream."""
@@ -252,6 +256,7 @@ class PchannelLeader:
         self.counts.add(Counter.STREAM_EPHEMERAL_DROPPED, self.tail.ephemeral_dropped)
         self.counts.hide()
         self.tail.close()
+        await self.queues.close()
         await self.runs.close()
         await self.slices.close()
 
@@ -472,4 +477,5 @@ class PchannelLeader:
         level = logging.WARNING if self._closing is None else logging.INFO
         _log.log(level, "%s: the owner's life under term %d ends: %s", self.name, self.term, cause)
         self.ended.set()
+        self.queues.end(moved(str(cause)))
         self._room.set()

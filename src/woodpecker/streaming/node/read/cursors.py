@@ -43,6 +43,12 @@ async def _attach(
 ) -> requests.CursorState:
     name, start = _name(request.vcid, request.cursor), None
     for _ in range(TRIES):
+        if (request.vcid, request.cursor) in serving.sequencer.fold.queues:
+            text = (
+                f"{request.cursor!r} is a shared subscription of this channel: "
+                "subscribe with shared=True (--shared), or use another name"
+            )
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         try:
             cursor = await serving.log.cursor(name, create=False)
         except NotFound:
@@ -119,6 +125,16 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     if request.vcid in serving.sequencer.fold.vchannels:
         serving.holds.changed.add(request.vcid)
     return requests.Done()
+
+
+async def has_cursor(log: Log, vcid: int, name: str) -> bool:
+    """Return whether a channel has an ordinary subscription of this name."""
+    try:
+        await log.cursor(_name(vcid, name), create=False)
+    except (NotFound, InvalidRequest):
+        # The name of a share group need not be a valid name of a cursor.
+        return False
+    return True
 
 
 async def _held_start(serving: Serving, request: requests.OpenCursor, holds: ExitStack) -> Position:

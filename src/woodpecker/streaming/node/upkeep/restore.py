@@ -27,6 +27,7 @@ from woodpecker.streaming.core.restoring import (
     is_within,
     missing_objects,
     pending_within,
+    queue_after_loss,
     subscription_within,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -66,12 +67,14 @@ class Restoring:
             await self._choose_checkpoints(log, named.get(log.name, ()))
             await drop_parts_beyond(log, await log.tail())
             try:
-                fold, _ = await self._fold(log)
+                fold, index = await self._fold(log)
                 await _check_archive(log, fold)
             except Corrupt as error:
                 broken.append(error)
                 continue
             await _rewind_subscriptions(log, fold)
+            if self._renew_queues(fold):
+                await self._save_as_only_checkpoint(log, fold, index)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             if fold.groups or fold.pending_offsets:
                 with_groups.append(log)
@@ -102,9 +105,15 @@ class Restoring:
         # Other logs may know epochs that this one has lost. Without the log's id in its row, each
         # transactional id gets a new producer id, as it does after a restore [C73].
         rows = fold.transactional_ids
-        if rows:
-            rows.update({name: structs.replace(row, log_id="") for name, row in rows.items()})
+        rows.update({name: structs.replace(row, log_id="") for name, row in rows.items()})
+        if self._renew_queues(fold) or rows:
             await self._save_as_only_checkpoint(log, fold, index)
+
+    def _renew_queues(self, fold: Fold) -> bool:
+        """Give each queue a new generation, and return whether there is any [C85]."""
+        now_us = self._runtime.now_us()
+        fold.queues.update({key: queue_after_loss(row, now_us) for key, row in fold.queues.items()})
+        return bool(fold.queues)
 
     async def _choose_checkpoints(self, log: Log, named: Sequence[CheckpointRef]) -> None:
         """Keep the newest checkpoints that lie within the restored log.

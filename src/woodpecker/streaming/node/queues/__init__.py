@@ -1,0 +1,1 @@
+"""Work queues: delivery to workers, and what follows from their answers."""

@@ -1,0 +1,210 @@
+"""Keeps in memory the messages that a queue is about to deliver, and reads them when it must.
+
+A chunk is dropped as soon as none of its messages waits for a worker. One that comes back is read
+again [C86], by a task of its own, so that a slow read of the archive holds up no new message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.core.queue_deliveries import Deliveries
+from woodpecker.streaming.core.queue_rules import NO_PLACE
+from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.spans import Range, Spans, missing
+from woodpecker.streaming.node.queues.chunks import Chunk
+from woodpecker.streaming.node.queues.leading import Leading
+from woodpecker.streaming.node.queues.source import (
+    CHUNK_OVERHEAD_BYTES,
+    Stretch,
+    read_stretch,
+    simple_chunk,
+)
+from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.tail import TailBudget
+from woodpecker.streaming.node.refusals import refusal_from
+
+AHEAD_BYTES = 1 << 20  # the next stretch is read while less than this is in memory
+MOST_BYTES = 8 << 20
+NEAR_OFFSETS = 1_000  # messages that come back this close together are read again together
+RETRY_MS = (100, 5_000)  # the first and the longest pause after a read has failed
+_AHEAD, _AGAIN = "ahead", "again"
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Payloads:
+    """The chunks of one queue in one generation, while it has workers. Close it after use.
+
+    Offsets that a read finds empty are finished in ``state`` at once. Whatever is neither finished
+    nor in memory therefore has to be read.
+
+    Args:
+        on_read: called when a read has ended, with the refusal if it can never succeed.
+    """
+
+    def __init__(
+        self, leader: Leading, vcid: int, state: Deliveries, budget: TailBudget, tasks: TaskSet,
+        on_read: Callable[[Refusal | None], None],
+    ) -> None:  # fmt: skip
+        self.size_bytes = 0
+        self._leader = leader
+        self._vcid = vcid
+        self._state = state
+        self._budget = budget
+        self._tasks = tasks
+        self._on_read = on_read
+        self._number = budget.join(self)
+        self._charged_bytes = 0
+        self._chunks: Spans[Chunk] = Spans()
+        self._sizes: dict[Chunk, int] = {}  # the first is evicted first
+        self._reads: dict[str, asyncio.Task[None]] = {}
+        self._ahead = (0, NO_PLACE)  # the offset up to which it has read ahead, and the seq there
+        self._retry_ms = 0
+
+    def first_from(self, offset: int) -> Chunk | None:
+        """Return the chunk that holds an offset, or else the next one in memory."""
+        row = self._chunks.first_from(offset)
+        return None if row is None else row[2]
+
+    def unpack(self, chunk: Chunk) -> bool:
+        """Unpack a chunk, and return whether that has revealed offsets without a message."""
+        before = chunk.present
+        chunk.unpack()
+        if chunk.present == before:
+            return False
+        for gap in missing(chunk.present, chunk.offset, chunk.end):
+            self._state.skip(*gap)
+        return True
+
+    # --- reading ---
+
+    def show(self, batch: LogBatch) -> None:
+        """Take a committed batch that was just acknowledged, if it is the next and there is room."""
+        first = batch.meta.column.offset
+        is_next = first == max(self._ahead[0], self._state.next_unread)
+        if is_next and self.size_bytes < AHEAD_BYTES and (chunk := simple_chunk(batch)):
+            stretch = Stretch(first, first, chunk.seq)
+            stretch.add(chunk, self._state.settings)
+            self._ahead = stretch.end, stretch.place
+            self._add(stretch)
+
+    def read_ahead(self, end: int) -> None:
+        """Read on towards ``end``, if the next unread message is missing or little is in memory."""
+        first, (reached, place) = self._state.next_unread, self._ahead
+        if first >= end or _AHEAD in self._reads:
+            return
+        if not self._chunks.overlaps(first, first + 1):
+            self._start(_AHEAD, (first, end), place if reached <= first else NO_PLACE)
+        elif first <= reached < end and self.size_bytes < AHEAD_BYTES:
+            self._start(_AHEAD, (reached, end), place)
+
+    def read_again(self, first: int, place: int, end: int) -> None:
+        """Read a waiting message that is not in memory, and those near it, below ``end``."""
+        if _AGAIN in self._reads:
+            return
+        state = self._state
+        reach = first + (NEAR_OFFSETS if state.blocked else 1)
+        waiting = state.alone or state.ready
+        for _ in range(NEAR_OFFSETS):
+            row = waiting.first_from(reach)
+            if row is None or row[0] > reach + NEAR_OFFSETS:
+                break
+            reach = row[1]
+        self._start(_AGAIN, (first, max(first + 1, min(reach, end))), place)
+
+    def _start(self, lane: str, wanted: Range, place: int) -> None:
+        name = f"a queue of channel {self._vcid} reads {lane}"
+        self._reads[lane] = self._tasks.spawn(self._read(lane, wanted, place), name)
+
+    async def _read(self, lane: str, wanted: Range, place: int) -> None:
+        leader, refusal = self._leader, None
+        try:
+            stretch = await read_stretch(leader, self._vcid, self._state.settings, wanted, place)
+        except (Corrupt, InvalidRequest) as error:
+            refusal = refusal_from(error)
+        except (Refused, WoodpeckerError) as error:
+            # If the channel was deleted or the leader replaced, the queue is ended meanwhile.
+            if not self._retry_ms:
+                _log.warning("%s: a queue cannot read offset %d: %s", leader.name, wanted[0], error)
+            self._retry_ms = min(max(RETRY_MS[0], 2 * self._retry_ms), RETRY_MS[1])
+            await leader.runtime.sleep_ms(self._retry_ms)
+        else:
+            self._retry_ms = 0
+            if lane == _AHEAD:
+                self._ahead = stretch.end, stretch.place
+                # Late acknowledgements finish messages without a delivery that would drop them.
+                for chunk in list(self._sizes):
+                    self.drop_if_spent(chunk)
+            self._add(stretch)
+        del self._reads[lane]
+        self._on_read(refusal)
+
+    # --- memory ---
+
+    def _add(self, stretch: Stretch) -> None:
+        for gap in stretch.gaps():
+            self._state.skip(*gap)
+        # The first chunk is the one that is waited for, so it must be evicted last.
+        kept = []
+        for chunk in stretch.chunks:
+            if self._is_needed(chunk):
+                for _, _, old in self._chunks.within(chunk.offset, chunk.end):
+                    self._drop(old)
+                self._chunks.put(chunk.offset, chunk.end, chunk)
+                kept.append(chunk)
+        for chunk in reversed(kept):
+            self._sizes[chunk] = size = chunk.size_bytes + CHUNK_OVERHEAD_BYTES
+            self.size_bytes += size
+
+    def _is_needed(self, chunk: Chunk) -> bool:
+        state, first, end = self._state, chunk.offset, chunk.end
+        unread = state.unread if state.keys is None else state.keys.unread
+        return (
+            unread.overlaps(first, end)
+            or state.ready.overlaps(first, end)
+            or state.blocked.overlaps(first, end)
+            or state.alone.overlaps(first, end)
+        )
+
+    def drop_if_spent(self, chunk: Chunk) -> None:
+        """Drop a chunk if none of its messages waits for a worker."""
+        if not self._is_needed(chunk):
+            self._drop(chunk)
+
+    def _drop(self, chunk: Chunk) -> None:
+        self._chunks.take(chunk.offset, chunk.end)
+        self.size_bytes -= self._sizes.pop(chunk)
+
+    def charge(self) -> None:
+        """Tell the node's budget of the change in size. Call this after delivering, not before."""
+        self._shrink(MOST_BYTES)
+        change, self._charged_bytes = self.size_bytes - self._charged_bytes, self.size_bytes
+        if change > 0:
+            self._budget.grew(change, is_reported=False)
+        elif change < 0:
+            self._budget.freed(-change, is_evicted=False)
+
+    def evict(self, excess_bytes: int) -> int:
+        """Drop chunks for the node's budget, and return the number of bytes freed."""
+        self._shrink(self.size_bytes - excess_bytes)
+        freed = max(0, self._charged_bytes - self.size_bytes)
+        self._charged_bytes -= freed
+        self._budget.freed(freed)
+        return freed
+
+    def _shrink(self, size_bytes: int) -> None:
+        # One chunk stays, however large. A worker that only polls could otherwise never get it.
+        while self.size_bytes > size_bytes and len(self._sizes) > 1:
+            self._drop(next(iter(self._sizes)))
+
+    def close(self) -> None:
+        """Cancel the reads and free the memory."""
+        for task in self._reads.values():
+            task.cancel()
+        self._budget.freed(self._charged_bytes, is_evicted=False)
+        self._budget.closed(self._number)

@@ -1,0 +1,115 @@
+"""Writes what happens in a queue to the log, and tells those who wait when it is durable.
+
+[C85] One write of a queue is in flight at a time. All that its workers say meanwhile is gathered
+into the next, so a busy queue costs one record per write of the log, and an idle one costs none.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+
+from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.core.queue_records import QueueProgress, QueueRecord, in_parts
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node.queues.leading import Leading
+from woodpecker.streaming.node.sequencer import Answer, refusal_of
+
+RETRY_MS = 500  # while the log has no space
+
+
+def write_record(leader: Leading, record: QueueRecord) -> None:
+    """Sequence a record. Quotas do not apply, so a full channel can be drained. Raises: Refused."""
+    if leader.refusal is not None:
+        raise Refused(leader.refusal)
+    try:
+        leader.sequencer.write_control(record)
+    except InvalidRequest as error:
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=str(error))) from error
+    except WoodpeckerError as error:
+        # A log that has no space refuses the record and stays open.
+        if isinstance(error, NotWritten) and leader.sequencer.ended is None:
+            later = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=RETRY_MS)
+            raise Refused(later) from error
+        raise Refused(refusal_of(error)) from error
+
+
+class ProgressWriter:
+    """Writes the progress of one queue.
+
+    Args:
+        take: returns and forgets what has happened since its last call, or None if nothing has.
+        on_written: called after each write with the records that have become durable.
+    """
+
+    def __init__(
+        self, leader: Leading, tasks: TaskSet, take: Callable[[], QueueProgress | None],
+        on_written: Callable[[list[QueueProgress]], None],
+    ) -> None:  # fmt: skip
+        self._leader = leader
+        self._tasks = tasks
+        self._take = take
+        self._on_written = on_written
+        self._unwritten: deque[QueueProgress] = deque()
+        self._waiting: list[Answer] = []
+        self._is_busy = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all that it has taken is durable, and nobody waits."""
+        return not (self._is_busy or self._unwritten or self._waiting)
+
+    def wait(self, answer: Answer) -> None:
+        """Call ``answer`` after the next write."""
+        self._waiting.append(answer)
+
+    def write(self) -> None:
+        """Write all that has happened, unless a write is in flight."""
+        if self._is_busy:
+            return
+        if (record := self._take()) is not None:
+            self._unwritten.extend(in_parts(record))
+        if not self._unwritten and not self._waiting:
+            return
+        answers, self._waiting, self._is_busy = self._waiting, [], True
+        written, refusal = [], None
+        try:
+            while self._unwritten:
+                write_record(self._leader, self._unwritten[0])
+                written.append(self._unwritten.popleft())
+        except Refused as error:
+            refusal = error.refusal
+        self._leader.sequencer.after_all(partial(self._settled, written, answers, refusal))
+
+    def _settled(
+        self, written: list[QueueProgress], answers: list[Answer], unwritten: Refusal | None,
+        failure: Refusal | None,
+    ) -> None:  # fmt: skip
+        for answer in answers:
+            answer(failure or unwritten)
+        if failure is not None or self._leader.refusal is not None:
+            return
+        if unwritten is None:
+            self._is_busy = False
+        else:
+            self._tasks.spawn(self._pause(), f"a queue waits for space in {self._leader.name}")
+        self._on_written(written)
+
+    async def _pause(self) -> None:
+        await self._leader.runtime.sleep_ms(RETRY_MS)
+        self._is_busy = False
+        self._on_written([])
+
+    def close(self, refusal: Refusal) -> None:
+        """Refuse those who wait for the next write, after the answers of the one in flight."""
+        waiting, self._waiting = self._waiting, []
+        self._unwritten.clear()
+
+        def refuse(_: Refusal | None) -> None:
+            for answer in waiting:
+                answer(refusal)
+
+        if waiting:
+            self._leader.sequencer.after_all(refuse)

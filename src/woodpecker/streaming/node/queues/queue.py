@@ -1,0 +1,415 @@
+"""Runs one work queue for its leader. ``core/queue_deliveries.py`` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.core import queue_rules as rules
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
+from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.queue_deliveries import NEVER, Deliveries
+from woodpecker.streaming.core.queue_records import (
+    ConfigureQueue,
+    QueueDescription,
+    QueueProgress,
+    QueueSettings,
+    Rejection,
+    StartQueue,
+)
+from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.spans import Range, count_of, merged
+from woodpecker.streaming.core.tail_buffer import Slot
+from woodpecker.streaming.core.values import Start
+from woodpecker.streaming.node.queues.chunks import Handout
+from woodpecker.streaming.node.queues.dispatch import dispatch
+from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
+from woodpecker.streaming.node.queues.payloads import Payloads
+from woodpecker.streaming.node.queues.progress import ProgressWriter
+from woodpecker.streaming.node.queues.source import read_stretch, resolve_start, seq_of
+from woodpecker.streaming.node.queues.starting import (
+    as_refusals,
+    check_settings,
+    invalid,
+    write_holding,
+)
+from woodpecker.streaming.node.queues.worker import Worker
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.tail import TailBudget
+from woodpecker.streaming.node.sequencer import Answer
+
+# Looking for expired locks and delays passes over all of them. Pausing a millisecond for this many
+# keeps that to a few percent of the time, however many different deadlines there are.
+RANGES_PER_PAUSE_MS = 200
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Surroundings:
+    """What the queues of one leader share.
+
+    Attributes:
+        now_ms: milliseconds since 1970, on a clock that does not jump.
+        on_rejected: called when rejections have become durable.
+        on_end: called when a queue has ended.
+    """
+
+    leader: Leading
+    budget: TailBudget
+    load: QueueLoad
+    tasks: TaskSet
+    now_ms: Callable[[], int]
+    on_rejected: Callable[[Queue], None]
+    on_end: Callable[[Queue], None]
+
+
+class Queue:
+    """Delivers one channel's messages to the workers of one queue, on one event loop.
+
+    It has no task while nothing is being read and no lock or delay is running. Every error is a
+    ``Refused``.
+
+    Attributes:
+        state: for ``Worker``. Others use the methods.
+        ended: why the queue is no longer served here, or None.
+    """
+
+    wants_ticks = False
+
+    def __init__(self, around: Surroundings, vcid: int, name: str, state: Deliveries) -> None:
+        self.vcid = vcid
+        self.name = name
+        self.state = state
+        self.ended: Refusal | None = None
+        self.now_ms = around.now_ms
+        self._around = around
+        self._leader = leader = around.leader
+        self._end = leader.sequencer.acked_offset(vcid)
+        self._workers: dict[int, Worker] = {}
+        self._attached = 0
+        self._payloads: Payloads | None = None
+        self._writer = ProgressWriter(leader, around.tasks, self._take_progress, self._written)
+        self._counted = 0  # its part of the node's unfinished messages
+        self._timer: asyncio.Task[None] | None = None
+        self._timer_ms = NEVER
+        self._paused_until_ms = 0
+        self._is_scheduled = self._is_running = False
+        self._durable_generation = -1
+        self._listening = leader.listeners.join(self)
+        self._begin()
+
+    @property
+    def settings(self) -> QueueSettings:
+        """The settings in force."""
+        return self.state.settings
+
+    @property
+    def generation(self) -> int:
+        """Changes when the queue is reset, created anew or restored."""
+        return self.state.generation
+
+    @property
+    def room(self) -> int:
+        """How many more unfinished messages the limits allow [C86]."""
+        own = self.state.unfinished
+        return rules.room_for(own, self._around.load.unfinished - self._counted + own)
+
+    # --- workers ---
+
+    def attach(
+        self, on_messages: Callable[[Sequence[Handout]], None], on_end: Callable[[Refusal], None],
+        *, is_kafka: bool = False, lock_ms: int = 0, max_deliveries: int = 0,
+    ) -> Worker:  # fmt: skip
+        """Add a worker without credit. Neither callback may raise.
+
+        Args:
+            on_messages: gets messages that are already locked for the worker.
+            on_end: called once if the queue ends or cannot be read, but not after ``detach``.
+            is_kafka: it needs the lock to acknowledge, and takes record batches as they are stored.
+            lock_ms, max_deliveries: replace the queue's settings for this worker, unless 0.
+        """
+        self._check()
+        self._attached += 1
+        worker = Worker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
+        terms = rules.WorkerTerms(
+            needs_lock=is_kafka, lock_ms=lock_ms, max_deliveries=max_deliveries
+        )
+        self._workers[worker.number] = worker
+        self.state.attach(worker.number, terms)
+        return worker
+
+    def remove(self, worker: Worker, why: Refusal) -> None:
+        """Take a worker out. ``Worker.detach`` calls this."""
+        worker.ended = why
+        del self._workers[worker.number]
+        self.state.detach(worker.number)
+        if not self._workers:
+            self._drop_payloads()
+        self.wake()
+
+    def when_durable(self, answer: Answer) -> None:
+        """Call ``answer`` once all that workers have said so far is durable, which may be now."""
+        if self.ended is not None:
+            refusal = self.ended
+            self._leader.sequencer.after_all(lambda _: answer(refusal))
+        elif self._writer.is_idle and not self.state.has_progress:
+            answer(None)
+        else:
+            self._writer.wait(answer)
+            self.wake()
+
+    async def durable(self) -> None:
+        """Wait until all that workers have said so far is durable."""
+        done: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
+        self.when_durable(lambda refusal: None if done.done() else done.set_result(refusal))
+        if (refusal := await done) is not None:
+            raise Refused(refusal)
+
+    # --- administration ---
+
+    async def configure(self, settings: QueueSettings) -> None:
+        """Change the settings durably. Locks that are running keep their deadlines."""
+        self._check()
+        check_settings(settings)
+        old = self.settings
+        if (settings.where, settings.is_ordered) != (old.where, old.is_ordered):
+            text = (
+                f"shared subscription {self.name!r} has another filter or order "
+                f"(ordered={'key' if old.is_ordered else None!r}, {old.where}), which cannot "
+                "change: give the same, or use another name"
+            )
+            raise invalid(text)
+        if settings != old:
+            seq = None
+            if settings.holds and not old.holds:
+                with as_refusals():
+                    seq = await seq_of(self._leader, self.vcid, self.describe().first)
+                self._check()
+            record = ConfigureQueue(channel=self.vcid, name=self.name, settings=settings)
+            write_holding(self._leader, record, seq)
+            self.state.settings = settings
+            self._drop_payloads()
+            self.wake()
+        await self._leader.settled()
+
+    async def reset(self, start: Start | int) -> None:
+        """Begin a new generation at ``start``. The workers stay, but lose their locks [C85].
+
+        Delays, delivery counts and dead letters that are not yet in their channel are dropped.
+        """
+        self._check()
+        leader = self._leader
+        with as_refusals():
+            first, seq = await resolve_start(leader, self.vcid, start)
+        self._check()
+        record = StartQueue(channel=self.vcid, name=self.name, settings=self.settings, first=first)
+        write_holding(leader, record, seq)
+        old, self.state = self.state, Deliveries(leader.sequencer.fold.queues[self.vcid, self.name])
+        for number, worker in self._workers.items():
+            self.state.attach(number, old.terms[number])
+            worker.change_credit(worker.credit, worker.credit_bytes)
+        self._drop_payloads()
+        self._begin()
+        await leader.settled()
+
+    def describe(self) -> QueueDescription:
+        """Count the queue's messages by their state. This does not prove ownership."""
+        self._check()
+        state, fold = self.state, self._leader.sequencer.fold
+        start = min(fold.offsets[self.vcid].start, self._end)
+        unread = count_of(state.unread.within(start, self._end))
+        return QueueDescription(
+            vcid=self.vcid,
+            name=self.name,
+            settings=self.settings,
+            generation=self.generation,
+            first=max(fold.queues[self.vcid, self.name].first, start),
+            end=self._end,
+            waiting=unread + state.ready.count + state.alone.count + state.blocked.count,
+            running=state.locked.count,
+            delayed=state.delayed.count,
+            rejected=state.rejecting.count + state.rejected.count,
+            dead=fold.queues[self.vcid, self.name].dead,
+            workers=len(self._workers),
+            is_at_limit=self.room == 0,
+        )
+
+    # --- dead letters ---
+
+    def rejected(self) -> list[tuple[int, int, Rejection]]:
+        """Return the ranges that are durably rejected but not finished."""
+        return list(self.state.rejected)
+
+    async def read(self, first: int, end: int) -> tuple[list[Handout], int]:
+        """Return the messages at the start of a range, and the offset up to which that is all."""
+        self._check()
+        with as_refusals():
+            stretch = await read_stretch(self._leader, self.vcid, self.settings, (first, end))
+        handouts = []
+        for chunk in stretch.chunks:
+            chunk.unpack()
+            parts = merged((max(a, first), min(b, end)) for a, b in chunk.present)
+            handouts += [Handout(chunk, a, b, 0, self.generation, 0) for a, b in parts]
+        return handouts, min(stretch.end, end)
+
+    def finish_rejected(self, generation: int, ranges: Iterable[Range]) -> None:
+        """Finish rejected messages whose dead letters are durable."""
+        if self.ended is None and generation == self.generation:
+            self.state.finish_rejected(ranges)
+            self.wake()
+
+    # --- running ---
+
+    def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
+        """Take note of a batch that was just acknowledged."""
+        batch = slot.content
+        if slot.vcid != self.vcid or not isinstance(batch, LogBatch):
+            return
+        column = batch.meta.column
+        if column.offset >= 0:
+            self._end = column.offset + delivered(column.body, batch.meta.count)
+            if self._payloads is not None:
+                if column.offset < self._stable_end():
+                    self._payloads.show(batch)
+                self.wake()
+            elif self.state.credit:
+                self.wake()
+        elif isinstance(column.body, Delete):
+            self.end(gone(self.vcid))
+        elif isinstance(column.body, Trim | Cut):
+            self._drop_payloads()
+            self.wake()
+
+    def wake(self) -> None:
+        """Run in the next turn of the event loop, so that all that arrives together is one round."""
+        if not self._is_scheduled and self.ended is None:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run_scheduled)
+
+    def _run_scheduled(self) -> None:
+        self._is_scheduled = False
+        self.run()
+
+    def run(self) -> None:
+        """Deliver what can be delivered, write what has happened, and set the timer."""
+        if self._is_running or self.ended is not None:
+            self.wake()
+            return
+        self._is_running = True
+        try:
+            if self.state.credit and self._durable_generation == self.generation:
+                self._deliver()
+        finally:
+            self._is_running = False
+        if self.ended is None:
+            if self._payloads is not None:
+                self._payloads.charge()
+            self._count(self.state.unfinished)
+            self._set_timer()
+            self._writer.write()
+
+    def end(self, why: Refusal) -> None:
+        """Stop for good, and tell the workers. Their locks are forgotten, not returned."""
+        if self.ended is not None:
+            return
+        self.ended = why
+        self._leader.listeners.leave(self, self._listening)
+        self._drop_payloads()
+        self._count(0)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._around.on_end(self)
+        self._writer.close(why)
+        workers, self._workers = self._workers, {}
+        for worker in workers.values():
+            worker.ended = why
+        for worker in workers.values():
+            worker.on_end(why)
+
+    def _begin(self) -> None:
+        """Deliver only once the record that began this generation is durable [C83]."""
+        self._leader.sequencer.after_all(partial(self._begun, self.generation))
+
+    def _begun(self, generation: int, failure: Refusal | None) -> None:
+        if failure is None:
+            self._durable_generation = generation
+            self.wake()
+
+    def _check(self) -> None:
+        if self.ended is not None:
+            raise Refused(self.ended)
+        # The fold learns of a deletion before it is acknowledged.
+        if self.vcid not in self._leader.sequencer.fold.vchannels:
+            raise Refused(gone(self.vcid))
+
+    def _stable_end(self) -> int:
+        oldest = self._leader.isolation.oldest_open(self.vcid)
+        return self._end if oldest is None or not self.settings.is_committed else oldest.offset
+
+    def _deliver(self) -> None:
+        around, state = self._around, self.state
+        if self._payloads is None:
+            self._payloads = Payloads(
+                self._leader, self.vcid, state, around.budget, around.tasks, self._was_read
+            )
+        handouts = dispatch(
+            state,
+            self._payloads,
+            self._workers,
+            end=self._stable_end(),
+            room=self.room,
+            now_ms=self.now_ms(),
+        )
+        for worker, given in handouts.items():
+            # The callback of another worker on the same connection may have detached this one.
+            if worker.ended is None:
+                self._leader.counts.delivered(sum([one.end - one.first for one in given]))
+                worker.on_messages(given)
+
+    def _was_read(self, refusal: Refusal | None) -> None:
+        if refusal is not None:
+            for worker in list(self._workers.values()):
+                if worker.ended is None:
+                    self.remove(worker, refusal)
+                    worker.on_end(refusal)
+        self.run()
+
+    def _drop_payloads(self) -> None:
+        if self._payloads is not None:
+            self._payloads.close()
+            self._payloads = None
+
+    def _count(self, unfinished: int) -> None:
+        self._around.load.unfinished += unfinished - self._counted
+        self._counted = unfinished
+
+    def _take_progress(self) -> QueueProgress | None:
+        return self.state.progress(self.vcid, self.name) if self.state.has_progress else None
+
+    def _written(self, records: list[QueueProgress]) -> None:
+        current = [one for one in records if one.generation == self.generation]
+        for record in current:
+            self.state.confirm(record)
+        self.wake()
+        if self.ended is None and any(one.rejected for one in current):
+            self._around.on_rejected(self)
+
+    def _set_timer(self) -> None:
+        due_ms = max(self.state.due_ms, self._paused_until_ms)
+        if due_ms < self._timer_ms:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_ms = due_ms
+            self._timer = self._around.tasks.spawn(self._expire(), f"timer of queue {self.name}")
+
+    async def _expire(self) -> None:
+        await self._leader.runtime.sleep_ms(max(0, self._timer_ms - self.now_ms()))
+        state, now_ms = self.state, max(self.now_ms(), self._timer_ms)
+        self._timer, self._timer_ms = None, NEVER
+        state.expire(now_ms)
+        ranges = len(state.locked.rows) + len(state.delayed.rows)
+        self._paused_until_ms = now_ms + ranges // RANGES_PER_PAUSE_MS
+        self.run()

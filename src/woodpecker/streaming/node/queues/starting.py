@@ -1,0 +1,46 @@
+"""What creating, resetting and configuring a queue have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming.core.queue_records import (
+    ConfigureQueue,
+    QueueSettings,
+    StartQueue,
+    settings_problem,
+)
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node.queues.leading import Leading
+from woodpecker.streaming.node.queues.progress import write_record
+from woodpecker.streaming.node.refusals import refusal_from
+
+
+def invalid(text: str) -> Refused:
+    """Return the error for a request that can never succeed as it is."""
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+
+
+@contextmanager
+def as_refusals() -> Iterator[None]:
+    """Turn the errors of the store into ``Refused``."""
+    try:
+        yield
+    except WoodpeckerError as error:
+        raise Refused(refusal_from(error)) from error
+
+
+def check_settings(settings: QueueSettings) -> None:
+    """Raise Refused unless the settings are valid."""
+    if problem := settings_problem(settings):
+        raise invalid(problem)
+
+
+def write_holding(leader: Leading, record: StartQueue | ConfigureQueue, seq: int | None) -> None:
+    """Write a record, and tell retention if the queue now needs the channel from ``seq`` on [C22]."""
+    seq = seq if record.settings.holds else None
+    with nullcontext() if seq is None else leader.holds.placing(record.channel, seq):
+        write_record(leader, record)
+    leader.holds.changed.add(record.channel)
