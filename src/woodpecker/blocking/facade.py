@@ -78,6 +78,7 @@ class Walk(Handle, Iterator[T]):
         self._is_closed = False
         self._close = weakref.finalize(self, _drop, inner, portal)
         self._close.atexit = False
+        portal.readers[id(inner)] = functools.partial(_aclose, inner, portal.readers)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}, {'closed' if self._is_closed else 'to be iterated over'}>"
@@ -99,7 +100,7 @@ class Walk(Handle, Iterator[T]):
         self._is_closed = True
         if self._close.detach():
             with suppress(Closed):
-                self._portal.call(_aclose(self._inner))
+                self._portal.call(_aclose(self._inner, self._portal.readers))
 
 
 class Over(Exception):
@@ -114,7 +115,8 @@ async def next_of(items: AsyncIterator[T]) -> T:
         raise Over from None
 
 
-async def _aclose(items: AsyncIterator[Any]) -> None:
+async def _aclose(items: AsyncIterator[Any], readers: dict[int, Any]) -> None:
+    readers.pop(id(items), None)
     close: Callable[[], Awaitable[None]] | None = getattr(items, "aclose", None)
     if close is not None:
         await close()
@@ -123,7 +125,7 @@ async def _aclose(items: AsyncIterator[Any]) -> None:
 def _drop(items: AsyncIterator[Any], portal: Portal) -> None:
     """Close an unreferenced reader without waiting. This may run in any thread."""
     with suppress(Closed):
-        portal.post(lambda: asyncio.ensure_future(_aclose(items)))  # noqa: TID251  nobody awaits it
+        portal.post(lambda: asyncio.ensure_future(_aclose(items, portal.readers)))  # noqa: TID251  nobody awaits it
 
 
 class Inbox:

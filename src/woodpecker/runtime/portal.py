@@ -23,8 +23,10 @@ class Portal:
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
+        # The readers that are still open, by id. They are closed before the loop ends.
+        self.readers: dict[int, Callable[[], Coroutine[Any, Any, None]]] = {}
         self._thread = threading.Thread(
-            target=_run_loop, args=(self._loop,), name="woodpecker-loop", daemon=True
+            target=_run_loop, args=(self._loop, self.readers), name="woodpecker-loop", daemon=True
         )
         self._thread.start()
         self._leaving: list[Callable[[], Coroutine[Any, Any, object]]] = []
@@ -88,7 +90,9 @@ async def _leave(leaving: list[Callable[[], Coroutine[Any, Any, object]]]) -> No
             await leaving.pop()()
 
 
-def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+def _run_loop(
+    loop: asyncio.AbstractEventLoop, readers: dict[int, Callable[[], Coroutine[Any, Any, None]]]
+) -> None:
     asyncio.set_event_loop(loop)
     try:
         loop.run_forever()
@@ -97,6 +101,10 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
         for task in tasks:
             task.cancel()
         loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+        # asyncio would close a reader's nested generators all at once, and they would collide.
+        for close in list(readers.values()):
+            with suppress(WoodpeckerError):
+                loop.run_until_complete(close())
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.run_until_complete(loop.shutdown_default_executor())
         loop.close()

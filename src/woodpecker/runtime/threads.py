@@ -98,12 +98,18 @@ class Threads:
             self._free += 1
         while True:
             try:
-                return self._queue.get(timeout=_IDLE_S)
+                work = self._queue.get(timeout=_IDLE_S)
             except Empty:
                 with self._lock:
                     if self._queue.empty():
                         self._free = max(0, self._free - 1)
                         return None
+                continue
+            if work is None:
+                # This thread was stopped, so later work must not count on it.
+                with self._lock:
+                    self._free = max(0, self._free - 1)
+            return work
 
 
 class Lane:
