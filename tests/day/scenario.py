@@ -227,4 +227,6 @@ class Day:
         for feature in self.features:
             feature.check(self)
         self.check_what_the_operator_sees()
+        exported = CliClient(self.service, self.user).table(TOPIC)
+        assert by_key(exported) == by_key(self.sent[TOPIC])
         self.check_messages_and_lags()

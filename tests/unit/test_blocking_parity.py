@@ -49,7 +49,7 @@ class Awaited:
     def _wrap(self, result):
         if isinstance(result, list):
             return [self._wrap(item) for item in result]
-        if isinstance(result, (*CLASSES, asyncio.Future)) or hasattr(result, "__anext__"):
+        if isinstance(result, (*CLASSES, asyncio.Future)) or hasattr(result, "__aiter__"):
             return Awaited(result, self._portal, self._used)
         return result
 
@@ -133,6 +133,7 @@ def consume(channel):
     yield sorted((message.payload, message.partition) for message in channel.consume(end="tail"))
     yield sum(len(batch) for batch in channel.consume_batches(end="tail"))
     yield channel.count().messages, outcome(channel.read_point)
+    yield sorted(channel.to_arrow(payload="text").read_all()["payload"].to_pylist())
     with channel.subscribe("mailer") as subscription:
         messages = [next(subscription) for _ in range(6)]
         yield subscription.open().name, repr(subscription).partition(",")[0]

@@ -23,6 +23,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Self
 
 from woodpecker.app import client
+from woodpecker.arrow import OnError, OnUnknownField, PayloadForm
+from woodpecker.blocking.arrow import ArrowStream
 from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
 from woodpecker.client import client as client_module
 from woodpecker.client import cursor as cursor_module
@@ -37,9 +39,20 @@ from woodpecker.runtime.portal import Portal
 from woodpecker.storage.url import OptionValue
 
 if TYPE_CHECKING:
+    from woodpecker.arrow.payloads import SchemaInput
     from woodpecker.blocking import streaming
 
-__all__ = ["Batches", "Client", "Cursor", "Entries", "Log", "LogWriter", "connect", "streaming"]
+__all__ = [
+    "ArrowStream",
+    "Batches",
+    "Client",
+    "Cursor",
+    "Entries",
+    "Log",
+    "LogWriter",
+    "connect",
+    "streaming",
+]
 
 
 def __getattr__(name: str) -> object:
@@ -248,6 +261,30 @@ class Log(Shown):
         """Iterate over batches, see ``woodpecker.Log.read_batches``."""
         place = start.position if isinstance(start, Cursor) else start
         return Batches(self._inner.read_batches(place, end, follow=follow), self._portal)
+
+    def to_arrow(
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        payload: PayloadForm = "binary",
+        schema: SchemaInput | None = None,
+        errors: OnError = "raise",
+        unknown_fields: OnUnknownField = "error",
+        infer_rows: int | None = None,
+    ) -> ArrowStream:
+        """Return the entries as a table for any Arrow consumer, see ``woodpecker.Log.to_arrow``."""
+        place = start.position if isinstance(start, Cursor) else start
+        inner = self._inner.to_arrow(
+            place,
+            end,
+            payload=payload,
+            schema=schema,
+            errors=errors,
+            unknown_fields=unknown_fields,
+            infer_rows=infer_rows,
+        )
+        return ArrowStream(inner, self._portal)
 
     def cursor(self, name: str, *, start: int | str = "earliest", create: bool = True) -> Cursor:
         """Open the durable cursor ``name``, see ``woodpecker.Log.cursor``."""

@@ -23,6 +23,7 @@ from typing import Any, Concatenate, Literal, ParamSpec, Self, overload
 
 from woodpecker import blocking
 from woodpecker.app import streaming
+from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
 from woodpecker.errors import Closed
 from woodpecker.runtime.portal import Portal
@@ -333,6 +334,7 @@ class Channel(Shown):
         """Consume under a durable cursor, for ``with``; see ``woodpecker.streaming.Channel.subscribe``."""
         return Subscription(self._inner.subscribe(cursor, start=start, where=where), self._portal)
 
+    to_arrow = mirror_stream(channel_module.Channel.to_arrow)
     subscriptions = mirror(channel_module.Channel.subscriptions)
     lag = mirror(channel_module.Channel.lag)
     reset_subscription = mirror(channel_module.Channel.reset_subscription)

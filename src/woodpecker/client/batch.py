@@ -73,6 +73,13 @@ class Batch:
         """Payloads in order without any copy: read-only views into the block."""
         return self._block.views_from(self._begin)[: len(self)]
 
+    def joined(self) -> tuple[Sequence[int], memoryview]:
+        """Return the length of each payload, and all payloads as one view into the block."""
+        block, lengths = self._block, self._block.lengths
+        begin = block.header.payloads_at + sum(lengths[: self._begin])
+        end = len(block.body) - sum(lengths[self._end :])
+        return lengths[self._begin : self._end], block.body[begin:end].toreadonly()
+
     @property
     def payload_bytes(self) -> int:
         """Size of all payloads together."""

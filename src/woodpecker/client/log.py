@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import TYPE_CHECKING
 
+from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
 from woodpecker.client import export as export_module
 from woodpecker.client import holds, reader, retention, salvage, takeover, verify
 from woodpecker.client.cursor import Cursor, find_cursor, list_cursors, open_cursor
@@ -17,6 +19,10 @@ from woodpecker.core.options import make_options
 from woodpecker.core.service_logs import check_free
 from woodpecker.errors import Closed, InvalidRequest, LogEnded, NotFound
 from woodpecker.runtime.opening import Opening
+
+if TYPE_CHECKING:
+    from woodpecker.arrow.payloads import SchemaInput
+    from woodpecker.arrow.stream import ArrowStream
 
 Start = int | str | datetime | Cursor
 End = int | str | datetime | None
@@ -110,6 +116,43 @@ class Log:
         return reader.read_batches(
             self._env, self.name, self.log_id, start=start, end=end, follow=follow
         )
+
+    def to_arrow(
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        payload: PayloadForm = "binary",
+        schema: SchemaInput | None = None,
+        errors: OnError = "raise",
+        unknown_fields: OnUnknownField = "error",
+        infer_rows: int | None = None,
+    ) -> ArrowStream:
+        """Return the entries as a table with the columns seq, time, headers and payload.
+
+        Args:
+            start: as for ``read_batches``.
+            end: as for ``read_batches``. The table never reaches beyond the present tail.
+            payload: "binary", "text", or "json" for a column for each field of a JSON object.
+            schema: the fields of JSON payloads. Without it they are inferred.
+            errors: "null" gives nulls and an ``error`` column for a payload that does not fit.
+            unknown_fields: "ignore" leaves out the JSON fields that the schema lacks.
+            infer_rows: how many payloads at the start the schema is inferred from; 10,000 by default.
+        Raises: InvalidRequest: a bad argument, or the extra ``arrow`` is not installed.
+        """
+        require_pyarrow()
+        from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
+        from woodpecker.client import arrow_source  # noqa: PLC0415  and so does this
+
+        form = payloads.Form(
+            payload=payload,
+            schema=schema,
+            errors=errors,
+            unknown_fields=unknown_fields,
+            infer_rows=infer_rows,
+        )
+        source = arrow_source.LogSource(self._env, self.name, self.log_id, start, end)
+        return stream.ArrowStream(source, form)
 
     async def earliest(self) -> int:
         """The first seq that can be read; all below it was trimmed."""

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Sequence
 from dataclasses import replace
 
+from woodpecker.codec.kafka_columns import RecordHeaders
 from woodpecker.codec.kafka_records import Record, read_head, unpack
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.values import TOMBSTONE, Properties
@@ -53,7 +54,7 @@ def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
         )
         mark = ((UNREADABLE, str(error).encode()),)
         return Messages(payloads=[bytes(batch)], properties=[mark]), range(1)
-    types = [_type_of(record) for record in records]
+    types = [type_of(record.headers) for record in records]
     messages = Messages(
         payloads=[record.value or b"" for record in records],
         keys=[record.key or b"" for record in records],
@@ -66,14 +67,20 @@ def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
     return messages, [record.offset_delta for record in records]
 
 
+def own_properties(headers: RecordHeaders) -> Properties:
+    """Return the headers of a record as properties, without the one that holds its type."""
+    return tuple((name, value or b"") for name, value in headers if name != TYPE_HEADER)
+
+
 def _properties_of(record: Record) -> Properties:
-    own = tuple((name, value or b"") for name, value in record.headers if name != TYPE_HEADER)
+    own = own_properties(record.headers)
     told = (TIME, b"%d" % record.time_ms)
     return (*own, told) if record.value is not None else (*own, told, (TOMBSTONE, b""))
 
 
-def _type_of(record: Record) -> str:
-    for name, value in record.headers:
+def type_of(headers: RecordHeaders) -> str:
+    """Return the type that the headers of a record name, or ""."""
+    for name, value in headers:
         if name == TYPE_HEADER and value:
             return value.decode(errors="replace")
     return ""

@@ -7,6 +7,8 @@ import tempfile
 import time
 from collections import Counter
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused, position_text
 from typer.testing import CliRunner
 
@@ -19,6 +21,15 @@ UNAVAILABLE = 13
 class CliClient(Client):
     def run(self, *words):
         """The output of a command."""
+        return self._invoke(*words).stdout
+
+    def table(self, name):
+        """The messages of a topic, exported as Parquet."""
+        done = self._invoke("consume", name, "--format", "parquet", "--payload", "text")
+        rows = pq.read_table(pa.BufferReader(done.stdout_bytes)).to_pylist()
+        return [(row["key"].decode(), row["payload"]) for row in rows]
+
+    def _invoke(self, *words):
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
         is_for_kafka = "group" in words or "transaction" in words
         # A user with a key has no access to the store, where the others find the addresses.
@@ -37,7 +48,7 @@ class CliClient(Client):
         if done.exit_code in REASONS:
             raise Refused(REASONS[done.exit_code], done.stderr)
         assert done.exit_code == 0, (words, done.stderr, done.exception)
-        return done.stdout
+        return done
 
     def json(self, *words):
         return json.loads(self.run("--output", "json", *words))

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
-from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common import table_flags
+from woodpecker.cli.common.formats import Output, Shape
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.errors import InvalidRequest
@@ -31,7 +32,13 @@ Form = Annotated[
         "--format", help="lines, raw: payloads as they are; jsonl: with position, key, ..."
     ),
 ]
-
+FormOrTable = Annotated[
+    Output,
+    typer.Option(
+        "--format",
+        help="lines, raw: payloads as they are; jsonl: with position, key, ...; parquet, arrow: a table",
+    ),
+]
 Template = Annotated[
     str | None,
     typer.Option(
@@ -69,11 +76,16 @@ def consume(
     type_: Type = None,
     key: Key = None,
     properties: Property = None,
-    shape: Form = Shape.LINES,
+    shape: FormOrTable = Output.LINES,
     template: Template = None,
     limit: Annotated[
         int | None, typer.Option(min=0, metavar="N", help="at most N messages")
     ] = None,
+    payload: table_flags.Payload = None,
+    schema: table_flags.Schema = None,
+    errors: table_flags.Errors = None,
+    unknown_fields: table_flags.UnknownFields = None,
+    infer_rows: table_flags.InferRows = None,
 ) -> None:
     """Print the messages of a channel. With --follow, wait for new ones, up to --to if it is given."""
     from woodpecker.cli.channel.message_output import Request, copy_out
@@ -81,6 +93,14 @@ def consume(
     session: Session = ctx.obj
     if follow and end in ("tail", "latest"):
         raise InvalidRequest(f"--to {end} waits for nothing: leave out --follow, or leave out --to")
+    flags = table_flags.TableFlags(
+        output=shape,
+        payload=payload,
+        schema=schema,
+        errors=errors,
+        unknown_fields=unknown_fields,
+        infer_rows=infer_rows,
+    )
     request = Request(
         name=name,
         start=start,
@@ -89,7 +109,7 @@ def consume(
         type=type_,
         key=key,
         properties=properties or [],
-        shape=shape,
+        shape=flags.checked(follow=follow, template=template),
         limit=limit,
         template=template,
     )

@@ -13,6 +13,8 @@ from woodpecker.app.positions import Place, end_of, start_of
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
+from woodpecker.cli.common.table_flags import TableFlags
+from woodpecker.cli.common.table_output import arguments_of, write_table
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -40,7 +42,7 @@ class Request:
     type: str | None
     key: str | None
     properties: list[str]
-    shape: Shape
+    shape: Shape | TableFlags
     limit: int | None
     template: str | None = None
 
@@ -57,6 +59,7 @@ class Request:
             return templated(self.template, fields)
         if self.shape is Shape.JSONL:
             return lambda message: line_of(message, number)
+        assert isinstance(self.shape, Shape)
         return SHAPES[self.shape]
 
     @property
@@ -175,11 +178,21 @@ async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterato
 async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
-    start, write, left = request.begin, request.writer(channel), request.limit
+    start, left = request.begin, request.limit
     end = end_of(request.end)
     if _is_reversed(start, end):
         warn_of_reversed_range(request.start, request.end)
     stop, below_tick = await _reachable(client, channel, request, end)
+    if isinstance(request.shape, TableFlags):
+        where, arguments = request.where or ANYTHING, arguments_of(request.shape)
+        stream = channel.to_arrow(start, end=end, where=where, **arguments)
+        # The table finds its own ends. This warns of open transactions.
+        await asyncio.gather(
+            *(_end_in(channel.partition(n), stop) for n in range(channel.partitions))
+        )
+        await write_table(stream, request.shape.output, left, out)
+        return
+    write = request.writer(channel)
     if left == 0:
         return
     async with _reading(client.environment.runtime, channel, request, stop) as batches:

@@ -38,6 +38,11 @@ WORDS = {
     "create_channel()": "`woodpecker channel create`",
     "exist_ok=True": "--exist-ok",
     "follow=True": "--follow",
+    "payload='json'": "--payload json",
+    "payload='text'": "--payload text",
+    "errors='null'": "--errors null",
+    "unknown_fields='ignore'": "--unknown-fields ignore",
+    "infer_rows": "--infer-rows",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
 
@@ -70,7 +75,7 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         _say(usage.told(error, typed))
         raise typer.Exit(USAGE) from None
     except BrokenPipeError:
-        _drop_stdout()
+        drop_stdout()
         raise typer.Exit(OK) from None
     except (KeyboardInterrupt, Terminated) as error:
         if Debug.on:
@@ -98,7 +103,7 @@ def _say(line: str) -> None:
     print(f"woodpecker: {visible(line)}", file=sys.stderr)
 
 
-def _drop_stdout() -> None:
+def drop_stdout() -> None:
     """What is still buffered has no reader: the flush at exit must not complain."""
     with contextlib.suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

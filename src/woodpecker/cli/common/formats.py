@@ -20,3 +20,14 @@ class Shape(StrEnum):
     JSONL = "jsonl"
     RAW = "raw"
     HEX = "hex"
+
+
+class Output(StrEnum):
+    """The formats of ``read`` and ``consume``: those of ``Shape``, and two for whole tables."""
+
+    LINES = "lines"
+    JSONL = "jsonl"
+    RAW = "raw"
+    HEX = "hex"
+    PARQUET = "parquet"
+    ARROW = "arrow"

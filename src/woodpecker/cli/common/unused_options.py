@@ -78,7 +78,7 @@ RULES = (
         _PRINTING, ("--output",), "for JSON, use --format jsonl",
         lambda line: line.asks_for_json and line["--format"] != "jsonl",
     ),
-    Rule(_PRINTING, ("--format",), "--template replaces it", lambda line: "--template" in line),
+    Rule(_PRINTING, ("--format",), "--template replaces it", lambda line: "--template" in line and line["--format"] not in ("parquet", "arrow")),
     Rule(
         ("read",), ("--follow",), "--to tail ends at the last entry that exists now",
         lambda line: line["--to"] in ("tail", "latest"),

@@ -11,6 +11,8 @@ from woodpecker.cli.common.cutting import NO_EOL
 from woodpecker.cli.common.entry_records import lines_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.opening import open_log
+from woodpecker.cli.common.table_flags import TableFlags
+from woodpecker.cli.common.table_output import arguments_of, write_table
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.cli.log.positions import end_of, start_of
@@ -29,7 +31,7 @@ class Request:
     start: str
     end: str | None
     follow: bool
-    shape: Shape
+    shape: Shape | TableFlags
     limit: int | None
     template: str | None = None
 
@@ -43,6 +45,10 @@ async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
         warn_of_reversed_range(request.start, request.end)
     elif not request.follow:
         await _warn_if_beyond(client, log, end, request)
+    if isinstance(request.shape, TableFlags):
+        stream = log.to_arrow(start, end, **arguments_of(request.shape))
+        await write_table(stream, request.shape.output, request.limit, out)
+        return
     batches = log.read_batches(start, end, follow=request.follow)
     left = request.limit
     write = SHAPES[request.shape] if request.template is None else _by(request.template)

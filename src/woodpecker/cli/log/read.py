@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common import table_flags
+from woodpecker.cli.common.formats import Output
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 
@@ -34,11 +35,12 @@ def read(
     ] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="wait for new entries")] = False,
     shape: Annotated[
-        Shape,
+        Output,
         typer.Option(
-            "--format", help="lines, raw: payloads as they are; jsonl: with seq, headers, time"
+            "--format",
+            help="lines, raw: payloads as they are; jsonl: with seq, headers, time; parquet, arrow: a table",
         ),
-    ] = Shape.LINES,
+    ] = Output.LINES,
     limit: Annotated[int | None, typer.Option(min=0, metavar="N", help="at most N entries")] = None,
     template: Annotated[
         str | None,
@@ -47,17 +49,30 @@ def read(
             help="a line for each, instead of --format: '%o %t %v': seq, time, payload",
         ),
     ] = None,
+    payload: table_flags.Payload = None,
+    schema: table_flags.Schema = None,
+    errors: table_flags.Errors = None,
+    unknown_fields: table_flags.UnknownFields = None,
+    infer_rows: table_flags.InferRows = None,
 ) -> None:
     """Print entries of a log."""
     from woodpecker.cli.log.entry_output import Request, copy_out
 
     session: Session = ctx.obj
+    flags = table_flags.TableFlags(
+        output=shape,
+        payload=payload,
+        schema=schema,
+        errors=errors,
+        unknown_fields=unknown_fields,
+        infer_rows=infer_rows,
+    )
     request = Request(
         name=name,
         start=start,
         end=end,
         follow=follow,
-        shape=shape,
+        shape=flags.checked(follow=follow, template=template),
         limit=limit,
         template=template,
     )

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Literal, overload
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, overload
 
+from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.consume_stream import ConsumeLane
@@ -43,6 +45,10 @@ from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import GetReadPoint
+
+if TYPE_CHECKING:
+    from woodpecker.arrow.payloads import SchemaInput
+    from woodpecker.arrow.stream import ArrowStream
 
 
 class Lanes:
@@ -225,6 +231,49 @@ class Channel:
             return self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
         asked = self._asked(start, end, where, ticks=False)
         return BatchConsumption(self._lanes.consume(self.pchannel), asked, credit_bytes)
+
+    def to_arrow(
+        self,
+        start: StartInput = "earliest",
+        *,
+        end: StopInput = None,
+        where: Where = ANYTHING,
+        payload: PayloadForm = "binary",
+        schema: SchemaInput | None = None,
+        errors: OnError = "raise",
+        unknown_fields: OnUnknownField = "error",
+        infer_rows: int | None = None,
+    ) -> ArrowStream:
+        """Return the messages of all partitions as a table for any Arrow consumer.
+
+        ``start``, ``end`` and ``where`` are those of ``consume``, but a table never waits: it ends
+        at the present tail, or before an open Kafka transaction. ``woodpecker.Log.to_arrow``
+        describes the other arguments and the errors.
+        """
+        require_pyarrow()
+        from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
+        from woodpecker.streaming.client import arrow_source  # noqa: PLC0415  and so does this
+
+        form = payloads.Form(
+            payload=payload,
+            schema=schema,
+            errors=errors,
+            unknown_fields=unknown_fields,
+            infer_rows=infer_rows,
+        )
+        if self._parts:
+            self._check_places(start, end)
+        parts = [
+            arrow_source.Part(
+                number=part.partition_number,
+                lane=partial(self._lanes.consume, part.pchannel),
+                asked=replace(self._asked(start, end, where, ticks=False), vcid=part.vcid),
+                stable_point=partial(part.read_point, stable=True),
+            )
+            for part in self._parts or [self]
+        ]
+        source = arrow_source.ChannelSource(self._env.runtime, self.name, parts)
+        return stream.ArrowStream(source, form)
 
     def subscribe(
         self, cursor: str, *, start: StartInput = "earliest", where: Where | None = None

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from woodpecker.codec.kafka_compression import is_installed
+from woodpecker.codec.kafka_records import read_head
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.places import start_at
@@ -28,6 +29,7 @@ class Delivery(NamedTuple):
     signal: TickSignal | None = None
     cost_bytes: int = 0
     visit: int = 0  # the subscribing that brought it
+    frame: Data | None = None  # instead of messages, if frames were asked for
 
 
 @dataclass(slots=True, kw_only=True)
@@ -39,6 +41,7 @@ class Asked:
     stop: Stop
     where: Where
     ticks: bool
+    frames: bool = False  # deliver stored messages as they came, without an object for each
 
 
 def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
@@ -111,6 +114,9 @@ class Consumer:
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""
+        if self._asked.frames:
+            self._on_frame(frame)
+            return
         messages = list(from_data(spread(frame) if frame.packed else frame))
         place = messages[-1].position if messages and not frame.ephemeral else None
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(m.size_bytes for m in messages)
@@ -123,6 +129,19 @@ class Consumer:
         self._held_bytes += cost_bytes
         reached = self.next or Position(0)
         self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit))
+        self.on_change()
+
+    def _on_frame(self, frame: Data) -> None:
+        payloads = frame.messages.payloads
+        is_stored = bool(payloads) and not frame.ephemeral
+        if is_stored:
+            index = frame.indexes[-1] if frame.indexes else 0
+            after = read_head(payloads[0]).span if frame.packed else index + 1
+            self.next = Position(frame.seqs[-1], after, frame.ticks[-1], frame.low, frame.term)
+        cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(map(len, payloads))
+        self._held_bytes += cost_bytes
+        reached, kept = self.next or Position(0), frame if is_stored else None
+        self._queue.append(Delivery([], reached, None, cost_bytes, self._visit, kept))
         self.on_change()
 
     def _not_older(self, messages: list[Message]) -> list[Message]:

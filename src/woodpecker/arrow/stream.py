@@ -1,0 +1,173 @@
+"""What ``to_arrow`` returns in the asyncio API."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterator
+from concurrent import futures
+from contextlib import aclosing, suppress
+from typing import Any, Self, TypeVar
+
+import pyarrow as pa
+
+from woodpecker.arrow.inference import Inference
+from woodpecker.arrow.payloads import INFER_ROWS, Converter, Form
+from woodpecker.arrow.rows import BATCH_CELLS, BATCH_ROWS, Source
+from woodpecker.errors import Closed, InvalidRequest
+
+T = TypeVar("T")
+
+# A consumer gives up on an event loop that has not taken up its request within 30 seconds.
+POLL_S = 0.5
+STUCK_POLLS = 60
+ADVICE = (
+    "run the consumer with `await asyncio.to_thread(...)`, give it the table from "
+    "`await stream.read_all()`, or use woodpecker.blocking"
+)
+
+
+class ArrowStream:
+    """A range of a log or a channel as Arrow record batches, which can be read many times.
+
+    The end of the range and the schema are fixed when it is first awaited or read. Use ``async
+    for`` or ``read_all``, or pass it to an Arrow consumer that runs in another thread than the
+    event loop. It holds no resources between reads.
+    """
+
+    def __init__(self, source: Source, form: Form) -> None:
+        self._source = source
+        self._form = form
+        self._given = form.given_schema()
+        self._converter: Converter | None = None
+        self._opening = asyncio.Lock()
+        self._loop = _running_loop()
+
+    def __repr__(self) -> str:
+        return f"<ArrowStream of {self._source}>"
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.open().__await__()
+
+    async def open(self) -> Self:
+        """Fix the end of the range and the schema, unless that has been done.
+
+        Raises: as reading does. InvalidRequest: JSON cannot be parsed with the given schema.
+        """
+        self._loop = asyncio.get_running_loop()
+        async with self._opening:
+            if self._converter is None:
+                await self._source.pin()
+                fields = self._given
+                if fields is None and self._form.payload == "json":
+                    fields = await self._infer()
+                self._converter = Converter(self._source, self._form, fields)
+        return self
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The columns of every batch. Raises: InvalidRequest: the stream has not been awaited."""
+        if self._converter is None:
+            raise InvalidRequest("the schema is not known yet: await the stream first")
+        return self._converter.schema
+
+    async def batches(self, limit: int | None = None) -> AsyncGenerator[pa.RecordBatch, None]:
+        """Read the range from its start, one partition after the other, up to ``limit`` rows.
+
+        Raises: as reading does. InvalidRequest: a payload does not fit; its position is named.
+        """
+        await self.open()
+        assert self._converter is not None
+        batch_rows = min(BATCH_ROWS, BATCH_CELLS // _width(pa.struct(self.schema)))
+        for partition in range(self._source.partitions):
+            if limit is not None and limit <= 0:
+                return
+            async with aclosing(self._source.read(partition, batch_rows)) as found:
+                async for rows in found:
+                    yield self._converter.convert(rows if limit is None else rows.head(limit))
+                    if limit is not None and (limit := limit - len(rows)) <= 0:
+                        return
+
+    def __aiter__(self) -> AsyncIterator[pa.RecordBatch]:
+        return self.batches()
+
+    async def read_all(self) -> pa.Table:
+        """Read the whole range into memory. Raises: as ``batches``."""
+        batches = [batch async for batch in self.batches()]
+        return pa.Table.from_batches(batches, self.schema)
+
+    def __arrow_c_schema__(self) -> object:
+        self._call(self.open)
+        return self.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        self._call(self.open)
+        return self.export(self._pull(), requested_schema)
+
+    def export(self, batches: Iterator[pa.RecordBatch], requested_schema: object) -> object:
+        """Return the PyCapsule of an Arrow C stream that pulls from ``batches``."""
+        reader: Any = pa.RecordBatchReader.from_batches(self.schema, batches)
+        return reader.__arrow_c_stream__(requested_schema)
+
+    async def _infer(self) -> pa.Schema:
+        inference = Inference()
+        share = -(-(self._form.infer_rows or INFER_ROWS) // self._source.partitions)
+        for partition in range(self._source.partitions):
+            left = share
+            async with aclosing(self._source.read(partition, min(share, BATCH_ROWS))) as found:
+                async for rows in found:
+                    payloads = rows.payloads.drop_null().slice(0, left)
+                    inference.add(payloads.to_pylist())
+                    left -= len(payloads)
+                    if not left:
+                        break
+        return inference.schema()
+
+    def _pull(self) -> Iterator[pa.RecordBatch]:
+        # If the consumer drops this generator, asyncio closes the inner one in its own loop.
+        batches = self.batches()
+
+        async def step() -> pa.RecordBatch | None:
+            return await anext(batches, None)
+
+        while (batch := self._call(step)) is not None:
+            yield batch
+
+    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run ``work`` in the event loop, and wait for it in a consumer's thread."""
+        loop = self._loop
+        if loop is None or not loop.is_running():
+            raise Closed(f"the event loop of this stream is not running: {ADVICE}")
+        if loop is _running_loop():
+            raise InvalidRequest(
+                f"this Arrow consumer would block the event loop that it waits for: {ADVICE}"
+            )
+        started = threading.Event()
+        loop.call_soon_threadsafe(started.set)
+        future = asyncio.run_coroutine_threadsafe(work(), loop)
+        try:
+            polls = 0
+            while not futures.wait([future], POLL_S).done:
+                polls += 1
+                # The loop's thread may be waiting for the consumer whose worker thread this is.
+                if not loop.is_running() or (polls >= STUCK_POLLS and not started.is_set()):
+                    raise Closed(f"the event loop of this stream is stopped or blocked: {ADVICE}")
+            return future.result()
+        except futures.CancelledError:
+            raise Closed("the event loop ended while this stream was being read") from None
+        finally:
+            with suppress(RuntimeError):
+                future.cancel()
+
+
+def _width(kind: pa.DataType) -> int:
+    if isinstance(kind, pa.StructType):
+        return 1 + sum(_width(field.type) for field in kind)
+    return 1
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

@@ -1,0 +1,103 @@
+"""The flags of ``read`` and ``consume`` for the formats ``parquet`` and ``arrow``."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Annotated
+
+import typer
+
+from woodpecker.cli.common.formats import Output, Shape
+from woodpecker.errors import InvalidRequest
+
+
+class PayloadAs(StrEnum):
+    """The form that payloads take in a table."""
+
+    BINARY = "binary"
+    TEXT = "text"
+    JSON = "json"
+
+
+class OnError(StrEnum):
+    """What happens to a payload that does not fit."""
+
+    RAISE = "raise"
+    NULL = "null"
+
+
+class OnUnknownField(StrEnum):
+    """What happens to a JSON field that is not in the schema."""
+
+    ERROR = "error"
+    IGNORE = "ignore"
+
+
+_PANEL = "With --format parquet or arrow"
+Payload = Annotated[
+    PayloadAs | None,
+    typer.Option(
+        help="json makes a column of each field (default: binary)", rich_help_panel=_PANEL
+    ),
+]
+Schema = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FIELDS",
+        help="of JSON payloads, such as 'state:string,total:float64' (default: inferred)",
+        rich_help_panel=_PANEL,
+    ),
+]
+Errors = Annotated[
+    OnError | None,
+    typer.Option(
+        help="null: a payload that does not fit gives nulls and an error column (default: raise)",
+        rich_help_panel=_PANEL,
+    ),
+]
+UnknownFields = Annotated[
+    OnUnknownField | None,
+    typer.Option(help="JSON fields that the schema lacks (default: error)", rich_help_panel=_PANEL),
+]
+InferRows = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        metavar="N",
+        help="infer the schema from N payloads (default: 10000)",
+        rich_help_panel=_PANEL,
+    ),
+]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableFlags:
+    """Holds ``--format`` and the flags that only tables have. None means that one was not given."""
+
+    output: Output
+    payload: PayloadAs | None
+    schema: str | None
+    errors: OnError | None
+    unknown_fields: OnUnknownField | None
+    infer_rows: int | None
+
+    def checked(self, *, follow: bool, template: str | None) -> Shape | TableFlags:
+        """Return the format of entries, or these flags for a table. Raises: InvalidRequest."""
+        if self.output not in (Output.PARQUET, Output.ARROW):
+            for name in ("payload", "schema", "errors", "unknown_fields", "infer_rows"):
+                if getattr(self, name) is not None:
+                    flag = name.replace("_", "-")
+                    raise InvalidRequest(f"--{flag} needs --format parquet or --format arrow")
+            return Shape(self.output.value)
+        what = f"--format {self.output}"
+        if follow:
+            raise InvalidRequest(f"{what} writes a file that must have an end: leave out --follow")
+        if template is not None:
+            raise InvalidRequest(f"give either {what} or --template")
+        if sys.stdout.isatty():
+            raise InvalidRequest(
+                f"{what} is binary, and the output is a terminal: add `> data.{self.output}`"
+            )
+        return self

@@ -1,0 +1,191 @@
+"""Channels as tables have exactly the messages that a consumer gets."""
+
+import asyncio
+from datetime import UTC, datetime
+
+import pyarrow as pa
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from tests.unit.kafka.isolation_kit import a_topic
+from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
+from tests.unit.kafka.test_compacted_batches import only
+
+import woodpecker as wp
+from woodpecker.codec import kafka_records
+from woodpecker.codec.kafka_columns import unpack_columns
+from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c
+from woodpecker.codec.kafka_records import HEAD, Record, pack, with_append_time
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.unpacking import indexed
+from woodpecker.testing.virtual import on_virtual_time
+
+RECORDS = [
+    Record(0, 1_000, b"k", b'{"type": 1}', ((b"h", b"1"), (b"h", None))),
+    Record(1, 900, None, b'{"type": 2}', ((b"woodpecker.type", b"paid"),)),
+    Record(2, 2_000, b"k", None),
+    Record(3, 3_000, b"", b'{"type":' + b" " * 300 + b"3}"),
+]
+PLAIN = pack(RECORDS, base_offset=0)
+
+
+def with_body(body, codec=0):
+    fields = list(HEAD.unpack_from(PLAIN))
+    fields[1], fields[5] = HEAD.size - 12 + len(body), codec
+    fields[4] = crc32c(HEAD.pack(*fields)[21:] + body)
+    return HEAD.pack(*fields) + body
+
+
+def row_of(message, partition):
+    marks = {b"kafka.timestamp", b"kafka.tombstone"}
+    time_ms = message.properties.get(b"kafka.timestamp")
+    return {
+        "partition": partition,
+        "offset": message.offset,
+        "seq": message.position.seq,
+        "index": message.position.index,
+        "time": message.tick,
+        "kafka_time": time_ms and int(time_ms),
+        "key": message.key,
+        "type": message.type,
+        "headers": [{"name": n, "value": v} for n, v in message.pairs if n not in marks],
+        "tombstone": message.is_tombstone,
+        "payload": None if message.is_tombstone else message.payload,
+    }
+
+
+async def assert_same(channel, start="earliest", end="tail", **more):
+    table = await channel.to_arrow(start, end=end, **more).read_all()
+    table.validate(full=True)
+    parts = map(channel.partition, range(channel.partitions))
+    rows = [
+        row_of(message, part.partition_number)
+        for part in parts
+        async for message in part.consume(start, end=end, **more)
+    ]
+    assert table.equals(pa.Table.from_pylist(rows, table.schema)), (start, end, more)
+    return table
+
+
+async def payloads(stream):
+    return (await stream.read_all())["payload"].to_pylist()
+
+
+@on_virtual_time
+async def test_native_and_kafka_batches_in_all_partitions():
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", partitions=2)
+        channel = await service.native.open_channel("t")
+        for codec in range(len(CODECS)):
+            body = b"".join(compressing(codec, bytearray(PLAIN[HEAD.size :])))
+            assert not (await client.produce("t", with_body(body, codec), codec % 2)).error_code
+        await client.produce("t", with_body(b"\xff" * 40), 1)
+        part = channel.partition(1)
+        async with part.producer() as producer:
+            await producer.send_many([b"", wp.Message(b"p", key="k", properties={"h": "1"})])
+            await producer.delete("k")
+            await producer.send(b"large" * 1_000_000, type="paid")
+            async with producer.transaction() as transaction:
+                await transaction.send_many([b"debit", b"credit"])
+        assert len(await assert_same(channel)) == 4 * len(CODECS) + 7
+        for where in (wp.Where(key=b"k"), wp.Where(type="paid"), wp.Where(properties={"h": "1"})):
+            assert len(await assert_same(channel, where=where))
+        messages = [message async for message in part.consume(end="tail")]
+        for message in (messages[2], messages[4], messages[-1]):
+            for place in (message.position, wp.Tick(message.tick)):
+                await assert_same(part, place)
+                await assert_same(part, end=place)
+        await assert_same(channel, wp.Tick(messages[4].tick))
+        with pytest.raises(wp.InvalidRequest, match="partitions"):
+            channel.to_arrow(1)
+
+
+@on_virtual_time
+async def test_json_with_tombstones_and_an_error_that_names_its_position():
+    async with a_topic() as (_, client, channel, _):
+        await client.produce("t", PLAIN)
+        good = await channel.to_arrow(payload="json")
+        await client.produce("t", batch(b"{}", b"broken"))
+        table = await good.read_all()
+        assert table["payload_type"].to_pylist() == [1, 2, None, 3]
+        assert table["tombstone"].to_pylist() == [False, False, True, False]
+        with pytest.raises(
+            wp.InvalidRequest, match=r"\d\.1 of channel 't' \(partition 0, offset 5"
+        ):
+            await channel.to_arrow(payload="json").read_all()
+
+
+@on_virtual_time
+async def test_only_committed_messages_and_no_waiting():
+    future = datetime(2200, 1, 1, tzinfo=UTC)
+    async with a_topic() as (_, client, channel, txns), asyncio.timeout(60):
+        await txns.write(1, b"aborted")
+        await txns.abort(1)
+        await client.produce("t", batch(b"before"))
+        await txns.write(1, b"open")
+        await client.produce("t", batch(b"after"))
+        early = await channel.to_arrow()
+        for end in (None, "tail", 999_999, future):
+            assert await payloads(channel.to_arrow(end=end)) == [b"before"]
+        for start in ("latest", future):
+            assert await payloads(channel.to_arrow(start)) == []
+        await txns.commit(1)
+        assert await payloads(early) == [b"before"]
+        assert await payloads(channel.to_arrow()) == [b"before", b"open", b"after"]
+
+
+@on_virtual_time
+async def test_the_archive_after_compaction_and_a_restart():
+    async with a_store() as store:
+        async with service_on(store) as service:
+            client = service.connect()
+            await client.create("t", {"cleanup.policy": "compact"})
+            records = [Record(at, 1, key, b"v") for at, key in enumerate((b"a", b"b", b"a", b"c"))]
+            await client.produce("t", pack(records, base_offset=0))
+            await asyncio.sleep(900)
+        async with service_on(store) as service:
+            table = await assert_same(await service.native.open_channel("t"))
+            assert table["offset"].to_pylist() == [1, 2, 3]
+
+
+@on_virtual_time
+async def test_a_broken_stream_resumes_without_a_gap_or_a_repeat():
+    async with a_topic() as (_, client, channel, _):
+        for _ in range(40):
+            await client.produce("t", batch(bytes(200_000), bytes(200_000)))
+        lane, offsets = channel._lanes.consume(channel.pchannel), []
+        async for found in channel.to_arrow():
+            offsets += found["offset"].to_pylist()
+            if lane._task is not None:
+                lane._task.cancel()
+                await asyncio.wait([lane._task])
+                lane._task = asyncio.create_task(lane._follow())
+        assert offsets == list(range(80))
+        async for _ in channel.to_arrow():
+            break
+        await asyncio.sleep(1)
+        assert not lane._consumers
+
+
+@settings(max_examples=150, deadline=None)
+@given(
+    st.sampled_from([PLAIN, with_append_time(PLAIN, 7), only(PLAIN, {1, 3})]),
+    st.lists(st.tuples(st.integers(HEAD.size, HEAD.size + 90), st.integers(0, 255)), max_size=2),
+)
+def test_columns_agree_with_records_even_in_a_damaged_batch(data, changes):
+    data = bytearray(data)
+    for at, byte in changes:
+        data[at] = byte
+    try:
+        records = kafka_records.unpack(data)
+    except Corrupt:
+        with pytest.raises(Corrupt):
+            unpack_columns(data)
+        return
+    found = unpack_columns(data)
+    assert list(found.indexes) == list(indexed(data)[1])
+    assert [(one.time_ms, one.key or None, one.value, one.headers) for one in records] == [
+        (*fields, found.headers.get(row, ()))
+        for row, fields in enumerate(zip(found.times_ms, found.keys, found.values, strict=True))
+    ]
