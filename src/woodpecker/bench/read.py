@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 
+from woodpecker.arrow import require_pyarrow
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.pairs import Pairs, Plan, measure
@@ -31,6 +33,7 @@ class ReadPlan:
     volume_bytes: int
     sizes: Sequence[int] = SIZES
     ways: Sequence[str] = WAYS
+    tables: bool = False  # also measure ``to_arrow``
 
 
 async def run(target: Target, wanted: ReadPlan, say: Say) -> list[Row]:
@@ -39,17 +42,33 @@ async def run(target: Target, wanted: ReadPlan, say: Say) -> list[Row]:
     async with target.connect(background=False) as client:
         for size in wanted.sizes:
             say(f"writing {size_text(wanted.volume_bytes)} of {size_text(size)}")
-            log = await _filled(target, client, size, wanted.volume_bytes)
+            log = await filled(target, client, size, wanted.volume_bytes)
             parts = await _sealed_parts(client, log)
             for way in wanted.ways:
                 say(f"read {way} {size_text(size)}")
                 rows.append(await _row(target, client, log, parts, way, size, wanted))
+    if wanted.tables:
+        rows += await _table_rows(target, wanted, say)
     return rows
 
 
-async def _filled(target: Target, client: Client, size: int, volume_bytes: int) -> Log:
+async def _table_rows(target: Target, wanted: ReadPlan, say: Say) -> list[Row]:
+    try:
+        require_pyarrow()
+        if not target.is_file or not all(map(find_spec, ("grpc", "crc32c"))):
+            raise InvalidRequest("it needs --store DIR and the extras grpc and kafka")
+    except InvalidRequest as error:
+        return [Row(name=f"to_arrow: not measured: {error}", figures={})]
+    from woodpecker.bench import tables  # noqa: PLC0415  it imports pyarrow
+
+    return await tables.run(target, wanted.pairs, wanted.volume_bytes, say)
+
+
+async def filled(
+    target: Target, client: Client, size: int, volume_bytes: int, name: str = ""
+) -> Log:
     """A log of sealed segments."""
-    name = f"bench-{size}"
+    name = name or f"bench-{size}"
     log = await target.create_log(client, name)
     payloads = Payloads(size)
     batch = max(1, (1 << 20) // size)

@@ -35,6 +35,7 @@ PARTS = (
     "archiving",
     "compaction",
     "catch_up",
+    "tables",
     "freeing",
     "bill",
     "workers",

@@ -91,10 +91,11 @@ def read(
     run: Run,
     size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of an entry")] = None,
     volume: Annotated[int | None, typer.Option(metavar="BYTES", help="written, then read")] = None,
+    tables: Annotated[bool, typer.Option("--tables", help="only the rows of to_arrow")] = False,
     pairs: Pairs = None,
     quick: Quick = False,
 ) -> None:
-    """Catching up on sealed segments: as batches, payloads and entries."""
+    """Catching up on sealed segments: as batches, payloads, entries and Arrow tables."""
     from woodpecker.bench import read as bench
 
     if run.nodes is not None:
@@ -102,7 +103,8 @@ def read(
     wanted = bench.ReadPlan(
         pairs=pairs or (2 if quick else 7),
         volume_bytes=volume or (64 << 20 if quick else 512 << 20),
-        sizes=size or bench.SIZES,
+        sizes=size or (() if tables else bench.SIZES),
+        tables=tables or not size,
     )
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
