@@ -31,7 +31,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
-from woodpecker.streaming import frames, requests, share_requests, txn_requests
+from woodpecker.streaming import frames, queue_requests, requests, share_requests, txn_requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -212,6 +212,19 @@ def stream(name, hello):
     return attempt
 
 
+def of_queue(kind, **fields):
+    """A request about a queue that exists."""
+
+    async def make(service):
+        name = service.fresh("q")
+        create = of_channel(queue_requests.CreateQueue, name=name, **NEW_QUEUE)
+        await call(service, "member", create(service))
+        return of_channel(kind, name=name, **fields)(service)
+
+    return unary(make)
+
+
+NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
 LIFE = {"pchannel": "p0", "term": 1, "incarnation": "none", "epoch": 1}
 TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
 GRPC = {
@@ -229,6 +242,11 @@ GRPC = {
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),
     "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="c"))),
+    "ListQueues": (READ, of_queue(queue_requests.ListQueues, locate=True)),
+    "ResetQueue": (READ, of_queue(queue_requests.ResetQueue)),
+    "RemoveQueue": (READ, of_queue(queue_requests.RemoveQueue)),
+    "CreateQueue": (NO_USER, of_queue(queue_requests.CreateQueue, **NEW_QUEUE)),
+    "ChangeQueue": (NO_USER, of_queue(queue_requests.ChangeQueue, max_deliveries=3)),
     "Broadcast": (WRITE, unary(broadcast)),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (

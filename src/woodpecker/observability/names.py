@@ -197,6 +197,18 @@ class Gauge(Name):
         ("pchannel",),
         "what a take-over would have to read besides the newest checkpoint",
     )
+    STREAM_QUEUE_MESSAGES = (
+        "stream_queue_messages",
+        "messages",
+        ("pchannel", "state"),
+        "messages of shared subscriptions that are waiting, running, delayed, rejected or dead",
+    )
+    STREAM_QUEUES_AT_LIMIT = (
+        "stream_queues_at_limit",
+        "queues",
+        ("pchannel",),
+        "shared subscriptions that deliver nothing new, because too many messages are unfinished",
+    )
     STREAM_CURSOR_LAG = (
         "stream_cursor_lag_entries",
         "entries",

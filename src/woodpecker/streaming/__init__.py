@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.producer import Producer
+    from woodpecker.streaming.client.queue_state import QueueState
     from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
     from woodpecker.streaming.client.transactions import Transaction
@@ -34,6 +35,7 @@ __all__ = [
     "Message",
     "Position",
     "Producer",
+    "QueueState",
     "Standalone",
     "StreamingClient",
     "Subscription",
@@ -55,6 +57,7 @@ _HOMES = {
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
     "Producer": "woodpecker.streaming.client.producer",
+    "QueueState": "woodpecker.streaming.client.queue_state",
     "Standalone": "woodpecker.streaming.standalone",
     "StreamingClient": "woodpecker.streaming.client.client",
     "Subscription": "woodpecker.streaming.client.subscriptions",

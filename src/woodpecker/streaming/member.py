@@ -13,6 +13,7 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -120,6 +121,7 @@ class Member:
                 observer=observer,
                 authorizer=self.authorizer,
                 spent=spent,
+                outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
             )
 
     @property

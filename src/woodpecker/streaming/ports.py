@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from woodpecker.streaming import frames, requests, share_requests, txn_requests, work_frames
+from woodpecker.streaming import (
+    frames,
+    queue_requests,
+    requests,
+    share_requests,
+    txn_requests,
+    work_frames,
+)
 from woodpecker.streaming.requests import Request
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
@@ -119,6 +126,11 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ListCursors,
     requests.DeleteCursor,
     requests.GetCommitted,
+    queue_requests.ListQueues,
+    queue_requests.CreateQueue,
+    queue_requests.ChangeQueue,
+    queue_requests.ResetQueue,
+    queue_requests.RemoveQueue,
 )
 MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Assign,

@@ -18,6 +18,7 @@ from woodpecker.core.text import one_line
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.queue_state import QueueState
     from woodpecker.streaming.client.subscription_admin import SubscriptionState
     from woodpecker.streaming.core.values import Position
 
@@ -31,6 +32,7 @@ Counting = Annotated[
     ),
 ]
 COUNT_FOR_S = 5.0
+_COUNTS = ("waiting", "running", "delayed", "dead")
 
 
 def add_to(app: typer.Typer) -> None:
@@ -59,11 +61,16 @@ def list_subscriptions(
         print_json(found)
         return
     head = ("subscription", "partition", "position", "messages", "size", "behind", "holder")
+    counts = (*_COUNTS, "workers") if any(one["queue"] for one in found) else ()
     rows = [
-        (one["cursor"], one["partition"], _position(one), *_lag_texts(one["lag"]), one["holder"])
+        (
+            *(one["cursor"], one["partition"], _position(one), *_lag_texts(one["lag"])),
+            "(shared)" if one["queue"] else one["holder"],
+            *(getattr(one["queue"], count, "") for count in counts),
+        )
         for one in found
     ]
-    print_table(head, rows)
+    print_table((*head, *counts), rows)
 
 
 def describe(
@@ -77,11 +84,16 @@ def describe(
 
     async def work(client: StreamingClient) -> dict[str, Any]:
         from woodpecker.errors import NotFound
+        from woodpecker.streaming.client.queue_state import total_of
+        from woodpecker.streaming.client.subscription_admin import sum_of
 
         channel = await client.open_channel(name)
         states = [state for state in await channel.subscriptions() if state.name == cursor]
         if states:
             parts = await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states))
+            if queues := [state.queue for state in states if state.queue is not None]:
+                lag = sum_of(lags) if all(lags := [one["lag"] for one in parts]) else None
+                return {**parts[0], "lag": lag, "queue": total_of(queues), "partitions": parts}
             lag = await channel.lag(cursor, count_for_s=count_for_s)
             return {**parts[0], "lag": lag, "partitions": parts}
         raise NotFound(
@@ -105,7 +117,7 @@ def describe(
                 for one in found["partitions"]
             ),
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
-            "holder": one_line(found["holder"]),
+            **(_queue_facts(found) if found["queue"] else {"holder": one_line(found["holder"])}),
             "only": "\n".join(map(one_line, wanted)),
         }
     )
@@ -122,7 +134,7 @@ def reset(
         ),
     ],
 ) -> None:
-    """Let a subscription go on from POSITION. Whoever has it open is fenced."""
+    """Let a subscription go on from POSITION. Its holder is fenced; workers continue there."""
     session: Session = ctx.obj
     session.writable()
 
@@ -177,6 +189,35 @@ async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float)
             ],
         },
         "lag": lag,
+        "queue": state.queue,
+    }
+
+
+def _queue_facts(found: dict[str, Any]) -> dict[str, object]:
+    queue: QueueState = found["queue"]
+    facts: dict[str, object] = {count: str(getattr(queue, count)) for count in _COUNTS}
+    if queue.rejected:
+        why = f": {one_line(queue.trouble)}" if queue.trouble else ""
+        facts["rejected"] = f"{queue.rejected}, not yet in the dead-letter channel{why}"
+    if queue.is_at_limit:
+        facts["limit"] = "reached: no new messages are delivered until some are finished"
+    facts["workers"] = str(queue.workers)
+    if len(found["partitions"]) > 1:
+        facts["partitions"] = "\n".join(
+            f"{one['partition']}: "
+            + ", ".join(f"{getattr(one['queue'], count)} {count}" for count in _COUNTS)
+            for one in found["partitions"]
+            if one["queue"]
+        )
+    return facts | _settings(queue)
+
+
+def _settings(queue: QueueState) -> dict[str, str]:
+    return {
+        "ack wait": f"{queue.ack_wait_s:g} s",
+        "max deliveries": str(queue.max_deliveries or "no limit"),
+        "dead letters": queue.dead_letters or "dropped",
+        "ordered": "by key" if queue.ordered else "no",
     }
 
 

@@ -238,6 +238,24 @@ class Lag(Answer):
     is_exact: bool
 
 
+class Queue(Answer):
+    """The counts and settings of a shared subscription. ``rejected`` messages are not yet in the dead-letter channel, and ``trouble`` says why."""
+
+    waiting: int
+    running: int
+    delayed: int
+    dead: int
+    rejected: int
+    trouble: str
+    workers: int
+    is_at_limit: bool
+    ack_wait_s: float
+    max_deliveries: int
+    dead_letters: str | None
+    ordered: str | None
+    holds_retention: bool
+
+
 class Subscription(Answer):
     """One subscription in one partition; all below ``place`` is acknowledged. ``lag`` None: it could not be counted, see ``trouble``."""
 
@@ -248,13 +266,15 @@ class Subscription(Answer):
     filter: str
     lag: Lag | None
     trouble: str
+    queue: Queue | None
 
 
 class Subscriptions(Answer):
-    """Of one channel, by name."""
+    """Of one channel, by name. ``queues`` has each shared subscription, summed over its partitions."""
 
     channel: str
     subscriptions: list[Subscription]
+    queues: dict[str, Queue]
 
 
 class GroupPartition(Answer):

@@ -48,7 +48,14 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
             )
     more = "" if backend.runtime.monotonic_ms() < until_ms else " at least"
     effect = f"{again:,} messages come again and {skipped:,} are skipped{more}."
-    return _preview(backend, words, cursor, f"{effect} Whoever reads under it now is cut off.")
+    if states[0].queue is None:
+        effect += " Whoever reads under it now is cut off."
+    else:
+        effect += (
+            " Finished messages after that place come again too. Delivery counts, delays and "
+            "unsent dead letters are forgotten, and the workers continue there."
+        )
+    return _preview(backend, words, cursor, effect)
 
 
 async def _place(part: Channel, to: str) -> Position:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shlex
+from collections import defaultdict
+from dataclasses import asdict
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.topic_settings import caveats_of
@@ -12,6 +14,7 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.queue_state import QueueState, total_of
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -66,7 +69,10 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
         found = await channel.subscriptions()
         count_for_s = asked.count_for_ms / 1000 / max(1, len(found))
         shown = []
+        queues = defaultdict[str, list[QueueState]](list)
         for state in found:
+            if state.queue is not None:
+                queues[state.name].append(state.queue)
             part = channel.partition(state.partition)
             lag, trouble = await _lag(part, state.name, count_for_s)
             shown.append(
@@ -78,9 +84,11 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
                     filter=_filter_text(state.where),
                     lag=lag,
                     trouble=trouble,
+                    queue=None if state.queue is None else answers.Queue(**asdict(state.queue)),
                 )
             )
-    return answers.Subscriptions(channel=asked.name, subscriptions=shown)
+    totals = {name: answers.Queue(**asdict(total_of(parts))) for name, parts in queues.items()}
+    return answers.Subscriptions(channel=asked.name, subscriptions=shown, queues=totals)
 
 
 async def _lag(channel: Channel, name: str, count_for_s: float) -> tuple[answers.Lag | None, str]:

@@ -33,6 +33,8 @@ from woodpecker.streaming.client.places import (
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.queue_admin import describe_queue
+from woodpecker.streaming.client.queue_state import QueueState
 from woodpecker.streaming.client.subscription_admin import (
     Lag,
     SubscriptionAdmin,
@@ -378,6 +380,17 @@ class Channel:
             await part.delete_subscription(cursor)
         if not self._parts:
             await self._standing.delete(cursor)
+
+    async def describe_queue(self, cursor: str) -> QueueState:
+        """Return the settings and counts of a shared subscription, summed over the partitions.
+
+        Raises: NotFound, Unavailable; InvalidRequest: the subscription is not shared.
+        """
+        return await describe_queue(self._admins, cursor)
+
+    @property
+    def _admins(self) -> list[SubscriptionAdmin]:
+        return [part._standing for part in self._parts or [self]]  # noqa: SLF001  its own parts
 
     @property
     def _standing(self) -> SubscriptionAdmin:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import BatchConsumption
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.places import start_at
+from woodpecker.streaming.client.queue_state import QueueState, state_of
 from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.values import (
     ANYTHING,
@@ -20,6 +25,12 @@ from woodpecker.streaming.core.values import (
     StartForm,
     Stop,
     Where,
+)
+from woodpecker.streaming.queue_requests import (
+    ListQueues,
+    QueueReport,
+    RemoveQueue,
+    ResetQueue,
 )
 from woodpecker.streaming.requests import (
     AppendControl,
@@ -42,6 +53,7 @@ class SubscriptionState:
         holder: the consumer that took the subscription over last. It may have left since.
         where: the filter that selects the subscription's messages.
         partition: the partition of ``position``. A subscription has a position in each.
+        queue: the settings and counts of a shared subscription in this partition, or else None.
     """
 
     name: str
@@ -49,6 +61,7 @@ class SubscriptionState:
     holder: str
     where: Where
     partition: int = 0
+    queue: QueueState | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,15 +101,47 @@ class SubscriptionAdmin:
         self._lane = lane
         self._info = info
         self._what = f"subscriptions of channel {info.name!r}"
+        self.channel = info.name
 
     async def all(self) -> list[SubscriptionState]:
         """Return all subscriptions, sorted by name."""
-        return [
+        ordinary = [
             SubscriptionState(
                 name=one.cursor, position=one.done, holder=one.holder, where=one.where
             )
             for one in await self.states()
         ]
+        return sorted([*ordinary, *await self.shared()], key=lambda state: state.name)
+
+    async def shared(self) -> list[SubscriptionState]:
+        """Return the shared subscriptions, sorted by name."""
+        return [
+            SubscriptionState(
+                name=one.name,
+                position=_done_of(one),
+                holder="",
+                where=one.where,
+                queue=state_of(one),
+            )
+            for one in await self._queues_if_served("", locate=True)
+        ]
+
+    async def queues(self, name: str, *, locate: bool = False) -> Sequence[QueueReport]:
+        """Describe the queue of this name if there is one, or all queues if the name is empty."""
+        info = self._info
+        request = ListQueues(pchannel=info.pchannel, vcid=info.vcid, name=name, locate=locate)
+        return (await ask_owner(self._env, info.pchannel, request, self._what)).queues
+
+    async def _queues_if_served(self, name: str, *, locate: bool) -> Sequence[QueueReport]:
+        # An older server refuses the request, and has no queues. A missing permission shows in the
+        # request for ordinary subscriptions that every caller makes too.
+        with suppress(InvalidRequest):
+            return await self.queues(name, locate=locate)
+        return ()
+
+    async def _queue(self, name: str, *, locate: bool = False) -> QueueReport | None:
+        found = await self._queues_if_served(name, locate=locate) if name else ()
+        return found[0] if found else None
 
     async def states(self) -> Sequence[CursorState]:
         """Return the cursor records of all subscriptions, sorted by name."""
@@ -105,15 +150,16 @@ class SubscriptionAdmin:
 
     async def lag(self, name: str, count_for_s: float) -> Lag:
         """Count the backlog of a subscription, stopping after ``count_for_s`` seconds."""
-        state = await self._state(name)
-        end = await self._end()
-        return await self.count(
-            start_at(state.done), end, state.where, count_for_s, _acks_of(state)
-        )
+        if (queue := await self._queue(name, locate=True)) is not None:
+            done, where, is_done = _done_of(queue), queue.where, _done_in_queue(queue)
+        else:
+            state = await self._state(name)
+            done, where, is_done = state.done, state.where, _acknowledged(state)
+        return await self.count(start_at(done), await self.end(), where, count_for_s, is_done)
 
     async def count_from(self, start: Start, count_for_s: float) -> Lag:
         """Count the messages from ``start`` to the current end of the channel."""
-        return await self.count(start, await self._end(), ANYTHING, count_for_s)
+        return await self.count(start, await self.end(), ANYTHING, count_for_s)
 
     async def count(
         self,
@@ -121,16 +167,16 @@ class SubscriptionAdmin:
         end: Position,
         where: Where,
         count_for_s: float,
-        acks: Acks | None = None,
+        is_done: Callable[[Message], bool] | None = None,
     ) -> Lag:
-        """Count the matching messages from ``start`` to ``end`` that are not in ``acks``."""
+        """Count the matching messages from ``start`` to ``end`` that are not done yet."""
         env = self._env
         until_ms = env.runtime.monotonic_ms() + count_for_s * 1000
         count = size_bytes = 0
         oldest_tick: int | None = None
         async with self._between(start, end, where) as batches:
             async for batch in batches:
-                left = [one for one in batch if acks is None or not acks.is_known(one.position)]
+                left = [one for one in batch if is_done is None or not is_done(one)]
                 count += len(left)
                 size_bytes += sum(len(message.payload) for message in left)
                 if left and oldest_tick is None:
@@ -149,8 +195,31 @@ class SubscriptionAdmin:
 
     async def reset(self, name: str, start: Start) -> Position:
         """Move a subscription to ``start``, fence its holder, and return the new position."""
-        state = await self._state(name)
-        return await self.commit(state, await self.first_from(start), reset=True)
+        if await self._queue(name) is None:
+            state = await self._state(name)
+            return await self.commit(state, await self.first_from(start), reset=True)
+        info, what = self._info, f"reset of subscription {name!r}"
+        request = ResetQueue(pchannel=info.pchannel, vcid=info.vcid, name=name, start=start)
+        return _done_of(await ask_owner(self._env, info.pchannel, request, what, changes=True))
+
+    async def take_over(self, name: str, where: Where) -> CursorState:
+        """Become the holder of a subscription, which begins at the earliest message if it is new."""
+        token = self._env.runtime.token()
+        request = OpenCursor(
+            pchannel=self._info.pchannel,
+            vcid=self._info.vcid,
+            cursor=name,
+            start=Start(form=StartForm.EARLIEST),
+            holder=self._env.name or token,
+            nonce=token,
+            where=where,
+        )
+        what = f"subscription {name!r} of {self._info.name!r}"
+        return await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
+
+    def unread(self, state: CursorState, end: Position) -> BatchConsumption:
+        """Return a subscription's messages from its position up to ``end``."""
+        return self._between(start_at(state.done), end, state.where)
 
     async def commit(self, state: CursorState, place: Position, *, reset: bool = False) -> Position:
         """Move a subscription forward. With ``reset``, move it anywhere and fence its holder.
@@ -174,10 +243,10 @@ class SubscriptionAdmin:
 
         Raises: OutOfRange, in addition to the errors of every method.
         """
-        acks = _acks_of(state)
-        async with self._between(start_at(state.done), place, state.where) as batches:
+        is_done = _acknowledged(state)
+        async with self.unread(state, place) as batches:
             async for batch in batches:
-                if any(not acks.is_known(message.position) for message in batch):
+                if not all(map(is_done, batch)):
                     return True
         return False
 
@@ -198,7 +267,10 @@ class SubscriptionAdmin:
 
     async def delete(self, name: str) -> None:
         """Delete a subscription. It is not an error if there is none of that name."""
-        request = DeleteCursor(pchannel=self._info.pchannel, vcid=self._info.vcid, cursor=name)
+        pchannel, vcid = self._info.pchannel, self._info.vcid
+        request: DeleteCursor | RemoveQueue = RemoveQueue(pchannel=pchannel, vcid=vcid, name=name)
+        if await self._queue(name) is None:
+            request = DeleteCursor(pchannel=pchannel, vcid=vcid, cursor=name)
         what = f"deletion of subscription {name!r}"
         await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
 
@@ -214,7 +286,7 @@ class SubscriptionAdmin:
             self._env, self._info.pchannel, request, f"subscription {name!r} of {self._info.name!r}"
         )
 
-    async def _end(self) -> Position:
+    async def end(self) -> Position:
         """Return how far the channel can be read without waiting for an open Kafka transaction."""
         request = GetReadPoint(pchannel=self._info.pchannel, vcid=self._info.vcid)
         point = await ask_owner(self._env, self._info.pchannel, request, self._what)
@@ -222,7 +294,7 @@ class SubscriptionAdmin:
 
     async def first_from(self, start: Start) -> Position:
         """Return the position of the first message from ``start`` on, or else of the end."""
-        end = await self._end()
+        end = await self.end()
         if start.form is StartForm.LATEST:
             return end
         async with self._between(start, end, ANYTHING) as batches:
@@ -236,5 +308,17 @@ class SubscriptionAdmin:
         return BatchConsumption(self._lane, asked, None)
 
 
-def _acks_of(state: CursorState) -> Acks:
-    return Acks(done=state.done, ranges=state.ranges, most=len(state.ranges) + 1)
+def _acknowledged(state: CursorState) -> Callable[[Message], bool]:
+    acks = Acks(done=state.done, ranges=state.ranges, most=len(state.ranges) + 1)
+    return lambda message: acks.is_known(message.position)
+
+
+def _done_in_queue(queue: QueueReport) -> Callable[[Message], bool]:
+    # An offset lies in one of the ranges if an odd number of bounds are at or below it.
+    bounds = [-1, queue.first, *queue.closed]
+    return lambda message: bisect_right(bounds, message.offset or 0) % 2 == 1
+
+
+def _done_of(queue: QueueReport) -> Position:
+    assert queue.done is not None, "the request asked for it"
+    return queue.done

@@ -27,7 +27,8 @@ class ChannelTrim:
         messages, bytes: what goes, including expired messages that a subscription holds. ``bytes`` counts payloads.
         is_exact: False: there was no time to count all, so it is more.
         held_by: the subscription that kept it from going further, with ``hold``.
-        behind: subscriptions that have not acknowledged all that goes. They get ``OutOfRange`` until they are reset.
+        behind: subscriptions that have not acknowledged all that goes. They get ``OutOfRange`` until they are reset,
+            except shared ones, which skip what is gone.
     """
 
     position: Position
@@ -59,11 +60,12 @@ async def trim(
     cursors = await standing.states()
     place = replace(await _place(standing, start), index=0)  # what was written as one goes as one
     behind = [one for one in cursors if one.done < place and await _has_left(standing, one, place)]
+    lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, place)
     held_by = None
-    if hold and behind:
-        lowest = min(behind, key=lambda one: one.done)
-        place, held_by, behind = replace(lowest.done, index=0), lowest.cursor, []
-    gone = await _count_dropped(standing, behind, place, count_for_s)
+    if hold and lagging:
+        held_by = min(lagging, key=lagging.__getitem__)
+        place, behind, lagging = replace(lagging[held_by], index=0), [], {}
+    gone = await _count_dropped(standing, list(lagging.values()), place, count_for_s)
     if not dry_run:
         for one in cursors:
             if one.done < place and one not in behind:
@@ -75,17 +77,29 @@ async def trim(
         bytes=gone.bytes,
         is_exact=gone.is_exact,
         held_by=held_by,
-        behind=tuple(one.cursor for one in behind),
+        behind=tuple(lagging),
         dry_run=dry_run,
     )
 
 
+async def _queues_behind(standing: SubscriptionAdmin, place: Position) -> dict[str, Position]:
+    """Return the positions of the shared subscriptions that hold a message below ``place``."""
+    return {
+        one.name: one.position
+        for one in await standing.shared()
+        if one.queue is not None
+        and one.queue.holds_retention
+        and one.position < place
+        and (one.queue.waiting or one.queue.running or one.queue.delayed or one.queue.rejected)
+    }
+
+
 async def _count_dropped(
-    standing: SubscriptionAdmin, behind: Sequence[CursorState], place: Position, count_for_s: float
+    standing: SubscriptionAdmin, behind: Sequence[Position], place: Position, count_for_s: float
 ) -> Lag:
     """Count the messages below ``place``, including expired ones that a subscription holds."""
     unexpired = await standing.first_from(BEGINNING) if behind else place
-    for held in sorted(one.done for one in behind if one.done < unexpired):
+    for held in sorted(one for one in behind if one < unexpired):
         # A subscription whose position is gone already cannot lose anything more.
         with suppress(OutOfRange):
             return await standing.count(start_at(held), place, ANYTHING, count_for_s)

@@ -18,18 +18,30 @@ class Expiry(Struct, frozen=True, kw_only=True):
         tick: older messages have expired by age.
         seq: messages below it have expired by size.
         held_seq, held_tick: a subscription still needs the messages that are at or above both.
+        held_offset: a queue still needs those from this offset on that are at or above ``held_tick``.
     """
 
     tick: int = -1
     seq: int = 0
     held_seq: int = NOT_HELD
     held_tick: int = 0
+    held_offset: int = NOT_HELD
 
-    def covers(self, end_seq: int, last_tick: int) -> bool:
-        """Return whether all messages up to this seq and tick may be removed."""
+    def covers(self, end_seq: int, last_tick: int, end_offset: int) -> bool:
+        """Return whether all messages up to this seq, tick and offset may be removed."""
         if last_tick >= self.tick and end_seq > self.seq:
             return False
-        return end_seq <= self.held_seq or last_tick < self.held_tick
+        is_held = end_seq > self.held_seq or end_offset > self.held_offset
+        return not is_held or last_tick < self.held_tick
+
+
+def held_offsets(fold: Fold) -> dict[int, int]:
+    """Return by vcid the first offset that a queue holds back from retention [C90]."""
+    held: dict[int, int] = {}
+    for (vcid, _), row in fold.queues.items():
+        if row.settings.holds:
+            held[vcid] = min(held.get(vcid, NOT_HELD), row.first)
+    return held
 
 
 def limits_of(fold: Fold, vcid: int) -> tuple[int | None, int | None]:
@@ -76,7 +88,7 @@ def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> Cut | None:
     """Return the record that raises a channel's start past its expired slices, if any [C53]."""
     cut = None
     for one in fold.archives.of(vcid).slices:
-        if not expiry.covers(one.end_seq, one.last_tick):
+        if not expiry.covers(one.end_seq, one.last_tick, one.end_offset):
             break
         cut = Cut(before=one.end_seq, offset=one.end_offset)
     return cut

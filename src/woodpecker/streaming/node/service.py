@@ -27,6 +27,8 @@ from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.owner import PchannelOwner
+from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
+from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.consume_stream import Consumption
 from woodpecker.streaming.node.read.cursors import (
@@ -52,6 +54,7 @@ from woodpecker.streaming.node.unary_requests import (
 )
 from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.ports import Dialer, Stream
+from woodpecker.streaming.queue_requests import QueueRequest
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.share_requests import ConfigureShareGroup
@@ -89,6 +92,7 @@ class StreamingNode:
         dialer: connects to other members. With None, no requests are relayed.
         authorizer: checks the permissions of principals. With None, only cluster members are known.
         spent: returns what this process has spent on requests. None means that they are free.
+        outlet: writes dead letters to their channels. With None, they stay in their queues.
     """
 
     def __init__(
@@ -107,6 +111,7 @@ class StreamingNode:
         observer: Observer = SILENT,
         authorizer: Authorizer | None = None,
         spent: Spent | None = None,
+        outlet: Outlet | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node = node
@@ -117,6 +122,7 @@ class StreamingNode:
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.lost = asyncio.Event()  # set when another process has taken this node's id
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
+        self._dead_letters = DeadLetters(runtime, outlet)
         self._client = client
         self._session = NodeSession(
             records,
@@ -194,6 +200,7 @@ class StreamingNode:
         for owner in self._owners.values():
             if owner.serving is not None and owner.serving.refusal is None:
                 self.transactions.led(owner.serving)
+                self._dead_letters.watch(owner.serving)
         for watcher in list(self._watchers.values()):
             watcher()
 
@@ -227,6 +234,7 @@ class StreamingNode:
         await self._close_owners()
 
     async def _close_owners(self) -> None:
+        await self._dead_letters.close()
         await self._billing.stop()
         for owner in list(self._owners.values()):
             await owner.close()
@@ -296,6 +304,9 @@ class StreamingNode:
             if not ChannelAuthorizer(self._context.authorizer).is_member:
                 raise members_only()
             return await self.transactions.answer(request)
+        if isinstance(request, QueueRequest):
+            leader = self.leader_of(request.pchannel)
+            return await QueueRequests(leader, self._dead_letters).answer(request)
         if type(request) not in _ANSWERS:
             text = f"{type(request).__name__} is not known here"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))

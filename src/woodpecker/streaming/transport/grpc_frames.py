@@ -19,7 +19,14 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from woodpecker.core.moved import mover
-from woodpecker.streaming import frames, requests, share_requests, txn_requests, work_frames
+from woodpecker.streaming import (
+    frames,
+    queue_requests,
+    requests,
+    share_requests,
+    txn_requests,
+    work_frames,
+)
 from woodpecker.streaming.core import refusals, values
 from woodpecker.streaming.core.queue_records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -33,6 +40,7 @@ from woodpecker.streaming.v1 import (
     broadcast_pb2,
     handler_pb2,
     manager_pb2,
+    queues_pb2,
     values_pb2,
     work_pb2,
 )
@@ -41,7 +49,7 @@ Put = Callable[[Any, Any], None]  # (message, value): sets one field
 Get = Callable[[Any], Any]  # message -> value of one field
 Shape = tuple[Put, Get]  # of a whole message
 
-FILES = (values_pb2, work_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2)
+FILES = (values_pb2, work_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2, queues_pb2)
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
@@ -60,6 +68,7 @@ def _named() -> dict[str, type[Any]]:
             values,
             refusals,
             frames,
+            queue_requests,
             work_frames,
             requests,
             share_requests,

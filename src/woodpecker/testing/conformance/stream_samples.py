@@ -19,6 +19,7 @@ from woodpecker.streaming.core.values import (
 )
 from woodpecker.streaming.requests import Request
 from woodpecker.testing.conformance import work_samples
+from woodpecker.testing.conformance.queue_samples import QUEUE_EXCHANGES
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
 BARE = Position(9)
@@ -354,6 +355,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     ),
     (requests.Release(pchannel="p0", term=3, incarnation="f" * 32, epoch=2), STATUS),
     (requests.Roll(pchannel="p0"), _DONE),
+    *QUEUE_EXCHANGES,
     (
         txn_requests.VerifyTxn(
             pchannel="p0",

@@ -3,6 +3,7 @@
 import { html, useState } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Change } from "./change.js";
+import { channelLink } from "./channels.js";
 import { Chart, grown } from "./chart.js";
 import { Table, Text, Trouble } from "./parts.js";
 import { bytes, count, short, span } from "./text.js";
@@ -33,15 +34,16 @@ export function SubscriptionsPart({ name }) {
   const all = found?.subscriptions.filter((each) => each.lag) ?? [];
   const sum = sumOf(all.map((each) => each.lag.messages));
   const isParted = found?.subscriptions.some((each) => each.partition > 0);
+  const ordinary = found?.subscriptions.filter((each) => !each.queue) ?? [];
   const sumText = `${all.every((each) => each.lag.is_exact) ? "" : "more than "}${count(sum)}`;
   return html`<section aria-label="Subscriptions">
     <${Trouble} state=${state} />
     ${found?.subscriptions.length > 0 &&
     html`<${LagChart} title="Not acknowledged, all subscriptions together" points=${points} now=${sumText} />`}
-    ${found && html`<${Table}
+    ${found && (ordinary.length > 0 || !found.subscriptions.length) && html`<${Table}
       label="Subscriptions"
       keyOf=${(each) => `${each.partition} ${each.name}`}
-      rows=${found.subscriptions}
+      rows=${ordinary}
       empty=${`Nobody subscribes: woodpecker subscribe ${name} NAME`}
       columns=${[
         ["Subscription", (each) => html`<${Text} value=${each.name} />`],
@@ -60,8 +62,62 @@ export function SubscriptionsPart({ name }) {
         ["Only", (each) => each.filter && html`<${Text} value=${each.filter} />`],
       ]}
     />`}
+    ${found && html`<${QueuesPart} name=${name} found=${found} />`}
     <${GroupsPart} name=${name} />
   </section>`;
+}
+
+const settingsOf = (queue) =>
+  [
+    `ack wait ${span(queue.ack_wait_s * 1000)}`,
+    queue.max_deliveries && `at most ${count(queue.max_deliveries)} deliveries`,
+    queue.ordered && "ordered by key",
+  ].filter(Boolean).join(", ");
+
+// What needs an operator's attention, one sentence each.
+const troublesOf = (name, queue) =>
+  [
+    queue.trouble && `${name}: ${count(queue.rejected)} dead letters cannot be sent: ${queue.trouble}`,
+    queue.is_at_limit && `${name}: too many messages are unfinished, so no new ones are delivered.`,
+  ].filter(Boolean);
+
+// Each shared subscription has a row with its sums, followed by a row for each of several partitions.
+function QueuesPart({ name, found }) {
+  const queues = Object.entries(found.queues);
+  if (!queues.length) return null;
+  const rows = queues.flatMap(([own, queue]) => {
+    const parts = found.subscriptions.filter((each) => each.name === own && each.queue);
+    return [{ name: own, queue, partition: null }, ...(parts.length > 1 ? parts : [])];
+  });
+  const ofSum = (show) => (each) => each.partition === null && show(each);
+  const counted = (title, field) => [title, (each) => count(each.queue[field]), "number"];
+  return html`
+    <h2>Shared subscriptions</h2>
+    ${queues.flatMap(([own, queue]) => troublesOf(own, queue)).map((text) => html`<p class="trouble" role="alert"><${Text} value=${text} /></p>`)}
+    <${Table}
+      label="Shared subscriptions"
+      keyOf=${(each) => `${each.partition} ${each.name}`}
+      rows=${rows}
+      columns=${[
+        ["Subscription", ofSum((each) => html`<${Text} value=${each.name} />`)],
+        ["Partition", (each) => (each.partition === null ? "all" : String(each.partition)), "number"],
+        counted("Waiting", "waiting"),
+        counted("Running", "running"),
+        counted("Delayed", "delayed"),
+        counted("Dead", "dead"),
+        counted("Workers", "workers"),
+        ["Dead letters", ofSum(({ queue }) =>
+          queue.dead_letters ? html`<a href=${channelLink(queue.dead_letters)}><${Text} value=${queue.dead_letters} /></a>` : "dropped")],
+        ["Settings", ofSum((each) => settingsOf(each.queue))],
+        ["", ofSum((each) => html`<${Change}
+          label="Reset …"
+          title=${`Reset subscription ${each.name}`}
+          route=${`${path("channels", name, "subscriptions", each.name)}/reset`}
+          field=${["to", "Go on from", "1h"]}
+        />`)],
+      ]}
+    />
+  `;
 }
 
 const offsetOf = (part) => (part.offset < 0 ? "no commit" : String(part.offset));

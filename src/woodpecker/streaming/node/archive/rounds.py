@@ -244,11 +244,11 @@ class Round:
         known = self._fold.vchannels.get(channel.vcid)
         if known is None or end_seq <= known.trim_before:
             return True
-        if not channel.is_checked and channel.expiry.covers(end_seq, last_tick):
+        if not channel.is_checked and channel.expiry.covers(end_seq, last_tick, channel.offset):
             channel.expiry = await self._starts.checked(channel.vcid, channel.expiry)
             channel.is_checked = True
             self._pace.start()
-        return channel.expiry.covers(end_seq, last_tick)
+        return channel.expiry.covers(end_seq, last_tick, channel.offset)
 
     async def _add(self, channel: _Channel, entry: Entry) -> None:
         writers = channel.writers

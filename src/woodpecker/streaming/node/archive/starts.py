@@ -7,7 +7,14 @@ from collections.abc import Mapping
 from msgspec import structs
 
 from woodpecker.streaming.core.batch_meta import Cut
-from woodpecker.streaming.core.expiry import NOT_HELD, Expiry, cut_of, expiry_of, limits_of
+from woodpecker.streaming.core.expiry import (
+    NOT_HELD,
+    Expiry,
+    cut_of,
+    expiry_of,
+    held_offsets,
+    limits_of,
+)
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.cursors import done_seq_of, vcid_of
 from woodpecker.streaming.node.upkeep.ages import AgeCheck
@@ -28,12 +35,15 @@ class Starts:
         self._ages = AgeCheck(leader)
         self.spared: set[int] = set()
         self._held: Mapping[int, int] = {}
+        self._queued: Mapping[int, int] | None = (
+            None  # by vcid, the first offset that a queue needs
+        )
         self._is_fresh = False
         self._held_until_ms = float("-inf")  # until then, ``_held`` can show that nothing may go
 
     def forget_holds(self) -> None:
         """Read the subscriptions again when they are next needed."""
-        self._is_fresh = False
+        self._is_fresh, self._queued = False, None
 
     def unchecked(self, vcid: int) -> Expiry:
         """Return what has expired in a channel. Only ``checked`` permits removing it."""
@@ -48,6 +58,7 @@ class Starts:
         if not self._is_fresh:
             self._held_until_ms = float("-inf")
             leader.holds.clear()
+            self._queued = None
             self._held, self._is_fresh = await self._held_seqs(), True
             self._held_until_ms = leader.runtime.monotonic_ms() + leader.settings.sweep_interval_ms
         return self._with_holds(vcid, expiry)
@@ -59,7 +70,14 @@ class Starts:
     def _with_holds(self, vcid: int, expiry: Expiry) -> Expiry:
         leader = self._leader
         held_tick = leader.sequencer.age_clock_us - leader.settings.cursor_hold_s * 1_000_000
-        return structs.replace(expiry, held_seq=self._held.get(vcid, NOT_HELD), held_tick=held_tick)
+        if self._queued is None:
+            self._queued = held_offsets(leader.sequencer.fold)
+        return structs.replace(
+            expiry,
+            held_seq=self._held.get(vcid, NOT_HELD),
+            held_offset=self._queued.get(vcid, NOT_HELD),
+            held_tick=held_tick,
+        )
 
     def _is_still_held(self, vcid: int, expiry: Expiry) -> bool:
         """Return whether the subscriptions, as last read, keep all of a channel's expired slices.

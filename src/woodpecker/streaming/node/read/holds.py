@@ -38,6 +38,11 @@ class HoldChanges:
         unfinished = [seq for other, seq in self._placing if other == vcid]
         return min([self._placed.get(vcid, NOT_HELD), *unfinished])
 
+    @property
+    def lowest_unfinished(self) -> int:
+        """The lowest seq at which a subscription of any channel is being placed right now."""
+        return min([NOT_HELD, *(seq for _, seq in self._placing)])
+
     def clear(self) -> None:
         """Forget the finished changes. Call this right before the subscriptions are read."""
         self.changed.clear()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter as Tally
+from collections.abc import Mapping
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge, Histogram
@@ -15,6 +16,7 @@ from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 
+QUEUE_STATES = ("waiting", "running", "delayed", "rejected", "dead")
 _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -117,10 +119,20 @@ class Counts:
             self._observer.count(Counter.STREAM_ARCHIVE_WRITTEN, written_bytes - self._archived)
             self._archived = written_bytes
 
+    def show_queues(self, messages: Mapping[str, int], at_limit: int) -> None:
+        """Set the gauges of the queues. ``messages`` is by state."""
+        gauge, pchannel = self._observer.gauge, self._pchannel
+        for state in QUEUE_STATES:
+            gauge(
+                Gauge.STREAM_QUEUE_MESSAGES, messages.get(state, 0), pchannel=pchannel, state=state
+            )
+        gauge(Gauge.STREAM_QUEUES_AT_LIMIT, at_limit, pchannel=pchannel)
+
     def hide(self) -> None:
         """Flush the counters and set the gauges to zero when the leader stops."""
         self.tell()
         self.show_archive(None, 0)
+        self.show_queues({}, 0)
         empty = Fold()
         self.show(
             empty, Ticks(last=0, limit=0, acked=0), RateState(), now_us=0, unsaved_bytes=0,

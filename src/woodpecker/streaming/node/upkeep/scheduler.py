@@ -17,6 +17,7 @@ from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.figures import keep_measuring_queues
 from woodpecker.streaming.node.read.cursors import done_seq_of
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
@@ -74,6 +75,8 @@ class Upkeep:
         if not leader.counts.is_silent:
             work = self._guarded(self._measure_cursors())
             self._tasks.append(spawn(work, f"cursor lag of {leader.name}"))
+            work = self._guarded(keep_measuring_queues(leader))
+            self._tasks.append(spawn(work, f"queue metrics of {leader.name}"))
 
     async def stop(self) -> None:
         """Cancel all tasks and stop counting the pchannel's stored bytes against quotas."""

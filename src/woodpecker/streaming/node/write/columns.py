@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
+from woodpecker.streaming.core.dead_letters import allowance
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
@@ -31,7 +32,7 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
     if largest > settings.key_max_bytes:
         return _invalid(f"a key of {largest} bytes; allowed are {settings.key_max_bytes}")
     for pairs in messages.properties:
-        if len(pairs) > MAX_PROPERTIES:
+        if len(pairs) > MAX_PROPERTIES and len(pairs) - allowance(pairs)[0] > MAX_PROPERTIES:
             return _invalid(f"{len(pairs)} properties; allowed are {MAX_PROPERTIES} a message")
         size = 0
         for name, value in pairs:
@@ -40,7 +41,8 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
                 return _invalid(
                     f"property {name!r}: names that begin with a zero byte are reserved"
                 )
-        if size > settings.properties_max_bytes:
+        most = settings.properties_max_bytes
+        if size > most and size - allowance(pairs)[1] > most:
             return _invalid(
                 f"properties of {size} bytes; allowed are {settings.properties_max_bytes} a message"
             )

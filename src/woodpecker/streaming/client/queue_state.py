@@ -1,0 +1,77 @@
+"""The settings and counts of a shared subscription, as users see them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from woodpecker.streaming.queue_requests import QueueReport
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueState:
+    """The state of a shared subscription, in one partition or in all of them together.
+
+    Attributes:
+        waiting: messages that wait for a worker. Those that the queue has not read yet all count,
+            even if they turn out to be filtered, aborted or compacted away, or transaction markers.
+        running: messages that a worker holds, including those that it has prefetched.
+        delayed: messages that wait for the delay of a ``nack``.
+        dead: all messages that were ever sent to the dead-letter channel, or dropped without one.
+        rejected: dead letters that are not yet in their channel.
+        trouble: why they cannot be sent there, or "" if nothing is wrong.
+        workers: the connected workers. For several partitions, the most that any of them has.
+        is_at_limit: whether so many messages are unfinished that no new ones are delivered.
+        max_deliveries: 0 means no limit.
+        holds_retention: whether unfinished messages are kept beyond the channel's retention. That is
+            not so for a queue that a Kafka share group created.
+    """
+
+    waiting: int
+    running: int
+    delayed: int
+    dead: int
+    rejected: int
+    trouble: str
+    workers: int
+    is_at_limit: bool
+    ack_wait_s: float
+    max_deliveries: int
+    dead_letters: str | None
+    ordered: Literal["key"] | None
+    holds_retention: bool
+
+
+def state_of(report: QueueReport) -> QueueState:
+    """Return the state of one partition."""
+    return QueueState(
+        waiting=report.waiting,
+        running=report.running,
+        delayed=report.delayed,
+        dead=report.dead,
+        rejected=report.rejected,
+        trouble=report.trouble,
+        workers=report.workers,
+        is_at_limit=report.is_at_limit,
+        ack_wait_s=report.ack_wait_ms / 1000,
+        max_deliveries=report.max_deliveries,
+        dead_letters=report.dead_letters or None,
+        ordered="key" if report.is_ordered else None,
+        holds_retention=report.holds,
+    )
+
+
+def total_of(parts: Sequence[QueueState]) -> QueueState:
+    """Combine the states of several partitions. The settings are those of the first."""
+    return replace(
+        parts[0],
+        waiting=sum(part.waiting for part in parts),
+        running=sum(part.running for part in parts),
+        delayed=sum(part.delayed for part in parts),
+        dead=sum(part.dead for part in parts),
+        rejected=sum(part.rejected for part in parts),
+        trouble=next((part.trouble for part in parts if part.trouble), ""),
+        workers=max(part.workers for part in parts),
+        is_at_limit=any(part.is_at_limit for part in parts),
+    )

@@ -1,0 +1,60 @@
+"""What a dead letter looks like: the rejected message, with properties that say where it is from.
+
+[C89] A rejected message is finished only after its dead letter is durable. Until then every leader
+sends it again, so it arrives at least once.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.values import Properties
+
+PREFIX = b"woodpecker.dead."
+CHANNEL = PREFIX + b"channel"
+PARTITION = PREFIX + b"partition"
+OFFSET = PREFIX + b"offset"
+SUBSCRIPTION = PREFIX + b"subscription"
+DELIVERIES = PREFIX + b"deliveries"
+REASON = PREFIX + b"reason"
+# Set if the payload is an encoding of the whole message, which broke the limits of native messages.
+ENCODING = PREFIX + b"encoding"
+# The only one of these properties on a message that was sent back. It names the subscription.
+REDRIVEN = PREFIX + b"redriven"
+_OWN = frozenset((CHANNEL, PARTITION, OFFSET, SUBSCRIPTION, DELIVERIES, REASON, ENCODING, REDRIVEN))
+
+# The properties above may exceed a message's limits by this much, so that every message fits.
+EXTRA_BYTES = 2048
+EXTRA_PROPERTIES = len(_OWN)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """The queue that rejected a message. ``channel`` names the whole channel, not the partition."""
+
+    channel: str
+    partition: int
+    subscription: str
+
+
+def original(properties: Properties) -> Properties:
+    """Return the properties without those that dead letters get."""
+    return tuple([pair for pair in properties if pair[0] not in _OWN])
+
+
+def origin(source: Source, offset: int, deliveries: int, reason: str) -> Properties:
+    """Return the properties that a dead letter gets."""
+    return (
+        (CHANNEL, source.channel.encode()),
+        (PARTITION, b"%d" % source.partition),
+        (OFFSET, b"%d" % offset),
+        (SUBSCRIPTION, source.subscription.encode()),
+        (DELIVERIES, b"%d" % deliveries),
+        (REASON, reason.encode(errors="replace")),
+    )
+
+
+def allowance(properties: Properties) -> tuple[int, int]:
+    """Return how many of the properties, and how many of their bytes, count towards no limit."""
+    sizes = [len(name) + len(value) for name, value in properties if name in _OWN]
+    return min(len(sizes), EXTRA_PROPERTIES), min(sum(sizes), EXTRA_BYTES)

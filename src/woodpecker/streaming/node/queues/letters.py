@@ -1,0 +1,104 @@
+"""Reads the rejected messages of a queue and turns them into dead letters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import msgspec
+
+from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.dead_letters import ENCODING, Source, origin, original
+from woodpecker.streaming.core.queue_records import Rejection
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.spans import Range, merged, missing
+from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.node.channel_authorizer import find_topic
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.chunks import Handout
+from woodpecker.streaming.node.queues.queue import Queue
+from woodpecker.streaming.node.write.columns import problem_of
+from woodpecker.streaming.settings import StreamSettings
+
+ROUND_BYTES = 1 << 20
+ROUND_READS = 200
+LETTER_OVERHEAD_BYTES = 256  # the added properties, which can outweigh a small message
+
+# A payload, key, type and properties. An empty key or type means none.
+Letter = tuple[bytes, bytes, str, Properties]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Letters:
+    """Some dead letters of one queue.
+
+    Attributes:
+        offsets: where each of them is in the queue's partition.
+        expired: rejected messages that retention or compaction has removed meanwhile.
+    """
+
+    generation: int
+    letters: list[Letter]
+    offsets: list[int]
+    expired: list[Range]
+
+
+async def read_letters(leader: PchannelLeader, queue: Queue) -> Letters:
+    """Return the queue's oldest dead letters, about ``ROUND_BYTES`` of them.
+
+    Raises: Refused, WoodpeckerError.
+    """
+    source = await source_of(leader, queue.vcid, queue.name)
+    found = Letters(generation=queue.generation, letters=[], offsets=[], expired=[])
+    size_bytes = 0
+    for first, end, why in queue.rejected()[:ROUND_READS]:
+        handouts, reached = await queue.read(first, end)
+        count = len(found.letters)
+        there = merged((one.first, one.end) for one in handouts)
+        found.expired.extend(missing(there, first, reached))
+        for handout in handouts:
+            found.letters.extend(_letters_of(handout, source, why, leader.settings))
+            found.offsets.extend(range(handout.first, handout.end))
+        size_bytes += sum(len(one[0]) + LETTER_OVERHEAD_BYTES for one in found.letters[count:])
+        if size_bytes >= ROUND_BYTES:
+            break
+    return found
+
+
+async def source_of(leader: PchannelLeader, vcid: int, name: str) -> Source:
+    """Return the channel and partition of a queue. Raises: Refused: GONE, UNAVAILABLE."""
+    channel = leader.sequencer.fold.vchannels.get(vcid)
+    if channel is None:
+        raise Refused(gone(vcid))
+    if not possible_topic(channel.name):
+        return Source(channel=channel.name, partition=0, subscription=name)
+    authorizer = leader.context.authorizer
+    if vcid not in authorizer.topics:
+        await find_topic(authorizer, leader.context.records, vcid, channel.name)
+    if vcid not in authorizer.topics:
+        text = f"the record of channel {channel.name!r} cannot be read now"
+        raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
+    topic = authorizer.topics[vcid]
+    partition = int(channel.name.rpartition(":")[2]) if topic else 0
+    return Source(channel=topic or channel.name, partition=partition, subscription=name)
+
+
+def _letters_of(
+    handout: Handout, source: Source, why: Rejection, settings: StreamSettings
+) -> Iterator[Letter]:
+    messages = handout.outgoing().messages
+    for at, payload in enumerate(messages.payloads):
+        key = messages.keys[at] if messages.keys else b""
+        type_ = messages.types[at] if messages.types else ""
+        pairs = messages.properties[at] if messages.properties else ()
+        added = origin(source, handout.first + at, why.deliveries, why.reason)
+        kept = (*original(pairs), *added)
+        alone = Messages(payloads=[b""], keys=[key], types=[type_], properties=[kept])
+        if problem_of(alone, settings) is None:
+            yield bytes(payload), key, type_, kept
+        else:
+            # Kafka's records may have larger keys and headers than any native message.
+            whole = {"payload": payload, "key": key, "type": type_, "properties": pairs}
+            yield msgspec.msgpack.encode(whole), b"", "", (*added, (ENCODING, b"msgpack"))

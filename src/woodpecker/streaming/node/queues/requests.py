@@ -1,0 +1,162 @@
+"""Answers the requests that describe, change, reset and delete queues.
+
+As for ordinary subscriptions, they take the permission to read the channel.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import chain
+
+from msgspec import structs
+
+from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.spans import merged
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.dead_letters import DeadLetters
+from woodpecker.streaming.node.queues.queue import Queue
+from woodpecker.streaming.node.queues.source import seq_of
+from woodpecker.streaming.node.read.starts import channel_of, stable_position, start_of
+from woodpecker.streaming.queue_requests import (
+    ChangeQueue,
+    CreateQueue,
+    ListQueues,
+    QueueReport,
+    QueueReports,
+    QueueRequest,
+    RemoveQueue,
+    ResetQueue,
+)
+from woodpecker.streaming.requests import Done
+
+_CHANGEABLE = ("ack_wait_ms", "max_deliveries", "is_committed")
+
+
+class QueueRequests:
+    """Answers one request at a leader. Create it in the task that serves the caller."""
+
+    def __init__(self, leader: PchannelLeader, dead_letters: DeadLetters) -> None:
+        self._leader = leader
+        self._dead_letters = dead_letters
+        self._caller = ChannelAuthorizer(leader.context.authorizer)
+
+    async def answer(self, request: QueueRequest) -> QueueReport | QueueReports | Done:
+        """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
+        leader, fold = self._leader, self._leader.sequencer.fold
+        if isinstance(request, CreateQueue | ChangeQueue) and not self._caller.is_member:
+            raise members_only()
+        await channel_of(leader, request.vcid)
+        await self._caller.look_up(leader.context.records, fold, request.vcid)
+        if refusal := self._caller.problem(Right.READ, fold, request.vcid):
+            raise Refused(refusal)
+        match request:
+            case ListQueues():
+                return await self._list(request)
+            case CreateQueue():
+                return self._report(await self._create(request))
+            case ChangeQueue():
+                return self._report(await self._change(request))
+            case ResetQueue():
+                queue = await leader.queues.open(request.vcid, request.name)
+                await queue.reset(request.start or request.offset)
+                self._note("reset", request)
+                return await self._located(queue, with_ranges=False)
+            case RemoveQueue():
+                if await leader.queues.delete(request.vcid, request.name):
+                    self._note("delete", request)
+                return Done()
+
+    async def _list(self, request: ListQueues) -> QueueReports:
+        leader = self._leader
+        # A replaced leader would report counts that no longer change [C30].
+        await leader.prove()
+        names = (
+            [request.name] if request.name else [n for _, n in leader.queues.names(request.vcid)]
+        )
+        reports = []
+        for name in names:
+            queue = leader.queues.find(request.vcid, name)
+            if queue is not None and request.locate:
+                reports.append(await self._located(queue, with_ranges=bool(request.name)))
+            elif queue is not None:
+                reports.append(self._report(queue))
+        return QueueReports(queues=reports)
+
+    async def _create(self, request: CreateQueue) -> Queue:
+        settings = QueueSettings(
+            ack_wait_ms=request.ack_wait_ms,
+            max_deliveries=request.max_deliveries,
+            is_committed=request.is_committed,
+            holds=False,
+        )
+        start = request.start or request.offset
+        return await self._leader.queues.open(request.vcid, request.name, settings, start)
+
+    async def _change(self, request: ChangeQueue) -> Queue:
+        queue = await self._leader.queues.open(request.vcid, request.name)
+        changes = {
+            name: value for name in _CHANGEABLE if (value := getattr(request, name)) is not None
+        }
+        await queue.configure(structs.replace(queue.settings, **changes))
+        return queue
+
+    def _report(self, queue: Queue) -> QueueReport:
+        found, settings = queue.describe(), queue.settings
+        return QueueReport(
+            name=queue.name,
+            ack_wait_ms=settings.ack_wait_ms,
+            max_deliveries=settings.max_deliveries,
+            dead_letters=settings.dead_letters,
+            is_ordered=settings.is_ordered,
+            is_committed=settings.is_committed,
+            holds=settings.holds,
+            where=settings.where,
+            first=found.first,
+            end=found.end,
+            waiting=found.waiting,
+            running=found.running,
+            delayed=found.delayed,
+            rejected=found.rejected,
+            dead=found.dead,
+            workers=found.workers,
+            is_at_limit=found.is_at_limit,
+            trouble=self._dead_letters.trouble(queue),
+        )
+
+    async def _located(self, queue: Queue, *, with_ranges: bool) -> QueueReport:
+        report = self._report(queue)
+        row = self._leader.sequencer.fold.queues.get((queue.vcid, queue.name))
+        closed = merged([*row.finished, *row.rejected]) if with_ranges and row is not None else ()
+        done = await self._position_of(queue, report.first, report.end)
+        return replace(report, done=done, closed=list(chain.from_iterable(closed)))
+
+    async def _position_of(self, queue: Queue, first: int, end: int) -> Position:
+        """Return the position of the message at ``first``, or one that precedes it."""
+        leader = self._leader
+        if (oldest := leader.isolation.oldest_open(queue.vcid)) is not None:
+            end = min(end, oldest.offset)
+        if first >= end:
+            return await stable_position(leader, queue.vcid) or leader.position
+        handouts, reached = await queue.read(first, first + 1)
+        if not handouts and reached < end:
+            handouts, reached = await queue.read(reached, end)
+        if not handouts:
+            seq = await seq_of(leader, queue.vcid, reached)
+            return Position(max(seq, start_of(leader, queue.vcid)), term=leader.term)
+        found = handouts[0].outgoing()
+        index = found.indexes[0] if found.indexes else 0
+        return Position(found.seqs[0], index, found.ticks[0], found.low, leader.term)
+
+    def _note(self, verb: str, request: QueueRequest) -> None:
+        """Add a change to the audit log."""
+        channel = self._leader.sequencer.fold.vchannels.get(request.vcid)
+        if channel is not None:
+            what = f"{verb} subscription {request.name} of"
+            self._leader.context.authorizer.note(
+                what, channel.name, principal=self._caller.principal
+            )

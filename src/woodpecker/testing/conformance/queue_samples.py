@@ -1,0 +1,53 @@
+"""A sample of each request that administers a queue, with its reply."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from woodpecker.streaming import queue_requests
+from woodpecker.streaming.core.values import Position, Start, StartForm, Where
+from woodpecker.streaming.requests import Done, Request
+
+_NAMED: dict[str, Any] = {"pchannel": "p0", "vcid": 7, "name": "resize"}
+_REPORT = queue_requests.QueueReport(
+    name="resize",
+    ack_wait_ms=30_000,
+    max_deliveries=5,
+    dead_letters="resize.failed",
+    is_ordered=True,
+    is_committed=True,
+    holds=True,
+    first=1 << 40,
+    end=(1 << 40) + 90,
+    waiting=1,
+    running=2,
+    delayed=3,
+    rejected=4,
+    dead=5,
+    workers=6,
+    is_at_limit=True,
+)
+_LOCATED = replace(
+    _REPORT,
+    where=Where(type="image"),
+    trouble="there is no such channel",
+    done=Position(9, 1, 1_000, 8, 2),
+    closed=(3, 5),
+)
+
+QUEUE_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
+    (
+        queue_requests.ListQueues(**_NAMED, locate=True),
+        queue_requests.QueueReports(queues=(_REPORT, _LOCATED)),
+    ),
+    (
+        queue_requests.CreateQueue(
+            **_NAMED, ack_wait_ms=1, max_deliveries=0, is_committed=False, offset=12
+        ),
+        _REPORT,
+    ),
+    (queue_requests.ChangeQueue(**_NAMED, max_deliveries=0, is_committed=False), _REPORT),
+    (queue_requests.ResetQueue(**_NAMED, start=Start(form=StartForm.EARLIEST)), _LOCATED),
+    (queue_requests.RemoveQueue(**_NAMED), Done()),
+)
