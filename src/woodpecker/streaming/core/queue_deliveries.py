@@ -30,7 +30,7 @@ from woodpecker.streaming.core.spans import Range, Ranges, Spans, count_of, merg
 
 NEVER = 1 << 63  # beyond every offset and time
 _SPANS = ("unread", "ready", "alone", "delayed", "blocked", "locked", "rejecting", "rejected")
-_DICTS = ("terms", "credit", "held")
+_DICTS = ("terms", "credit", "held", "silent")
 _LISTS = ("_finished", "_returned", "_rejected", "_dead")
 
 
@@ -51,6 +51,7 @@ class Deliveries:
         rejecting, rejected: dead letters before and after their record has become durable.
         credit: the workers that want messages, and how many. The first has the next turn.
         held: by worker, the number of its locks.
+        silent: the workers that let a lock expire, and until when they are passed over.
         due_ms: ``expire`` has nothing to do before this time.
     """
 
@@ -72,6 +73,7 @@ class Deliveries:
         self.terms: dict[int, WorkerTerms] = {}
         self.credit: dict[int, int] = {}
         self.held: dict[int, int] = {}
+        self.silent: dict[int, int] = {}
         self.due_ms = self.reclaim_until_ms or NEVER
         self._busy: frozenset[int] = frozenset()  # the workers that hold a message alone
         self._finished: list[Range] = []
@@ -130,12 +132,17 @@ class Deliveries:
         else:
             self.credit.pop(worker, None)
 
+    def hear(self, worker: int) -> None:
+        """Take note that a worker is not hung."""
+        self.silent.pop(worker, None)
+
     def detach(self, worker: int) -> None:
         """Remove a worker. What it holds comes back as if its locks had expired [C87]."""
         if self.held[worker]:
             for first, end, lock in self._unlock(worker, 0, NEVER):
                 self._abandon(first, end, lock, "its worker disappeared")
         self.credit.pop(worker, None)
+        self.silent.pop(worker, None)
         del self.terms[worker], self.held[worker]
 
     def offer(self, start: int = 0) -> tuple[int, int, int, Waiting] | None:
@@ -157,6 +164,11 @@ class Deliveries:
 
     def may_take(self, worker: int, *, is_alone: bool) -> bool:
         """Return whether a worker with credit may get a message now [C87]."""
+        if worker in self.silent and any(
+            other not in self.silent and (count or other in self.credit)
+            for other, count in self.held.items()
+        ):
+            return False
         return not self.held[worker] if is_alone else worker not in self._busy
 
     def lock(self, worker: int, first: int, end: int, now_ms: int) -> int:
@@ -203,6 +215,7 @@ class Deliveries:
     ) -> Ranges:  # fmt: skip
         """Apply what a worker says about messages of this generation. Return what is refused."""
         refused: list[Range] = []
+        self.hear(worker)
         for first, end in ranges:
             own = self._unlock(worker, first, end)
             for a, b, lock in own:
@@ -264,11 +277,14 @@ class Deliveries:
         for first, end, waiting in [row for row in self.delayed if row[2].due_ms <= now_ms]:
             self.delayed.take(first, end)
             self._wait(first, end, replace(waiting, due_ms=0))
+        self.silent = {worker: until for worker, until in self.silent.items() if until > now_ms}
         for first, end, lock in [row for row in self.locked if row[2].deadline_ms <= now_ms]:
             self._unlock(lock.worker, first, end)
             self._abandon(first, end, lock, "its lock expired")
+            self.silent[lock.worker] = self._deadline(lock.worker, now_ms)
         self.due_ms = min(
             self.reclaim_until_ms or NEVER,
+            min(self.silent.values(), default=NEVER),
             min([row[2].due_ms for row in self.delayed], default=NEVER),
             min([row[2].deadline_ms for row in self.locked], default=NEVER),
         )

@@ -6,6 +6,8 @@
   so a hung worker blocks only its own.
 - [C87] A message whose worker disappeared or let the lock expire returns with that delivery
   counted. From its second such delivery on it goes only to a worker that holds nothing else.
+  A worker whose lock expired may be hung, and would use up the message's deliveries. It is passed
+  over until it is heard from or another lock time has gone by, unless no other worker is active.
 """
 
 from __future__ import annotations

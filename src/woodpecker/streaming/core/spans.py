@@ -126,7 +126,8 @@ class Spans(Generic[V]):
             kept.append((end, b, value))
             taken[-1] = (a, end, value)
         rows[low:high] = kept
-        self.count -= count_of(taken)
+        for a, b, _ in taken:
+            self.count -= b - a
         return taken
 
     def put(self, first: int, end: int, value: V) -> None:

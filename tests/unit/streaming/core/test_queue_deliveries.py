@@ -281,3 +281,30 @@ def test_whatever_workers_do_every_message_ends_once_and_in_order(seed, is_order
     assert (row.first, row.finished, row.returned, row.rejected) == (40, (), (), ())
     assert row.dead >= 40 - len(acked)
     assert world.state.unfinished == 0
+
+
+def test_a_hung_worker_with_credit_does_not_use_up_the_deliveries_of_a_message():
+    world = World([None] * 2, max_deliveries=2)
+    world.take(1, 1)
+    world.wait(WAIT_MS - 1)
+    world.take(2, 1)
+    world.wait(1)
+    assert world.take(1) == {}
+    world.say(2, ACK, 1)
+    assert world.take(2) == {0: 2}
+
+
+def test_a_worker_that_let_a_lock_expire_is_not_passed_over_for_long():
+    world = World([None] * 2)
+    world.take(1, 1)
+    world.wait(WAIT_MS)
+    assert world.take(1, 1) == {0: 2}, "there is nobody else"
+    world.state.set_credit(2, 1)
+    world.say(1, NACK, 0)
+    world.take(2, 1)
+    world.say(2, EXTEND, 0, delay_ms=9 * WAIT_MS)
+    assert world.take(1) == {1: 1}, "it has answered since"
+    world.wait(WAIT_MS)
+    assert world.take(1) == {}
+    world.wait(WAIT_MS)
+    assert world.take(1) == {1: 2}

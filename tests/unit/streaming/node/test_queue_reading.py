@@ -229,3 +229,41 @@ async def test_memory_and_reads_stay_small_with_a_backlog_of_a_million(monkeypat
         hung.worker.add_credit(1)
         assert [job.offset for job in await hung.next(1)] == [3]
         assert [wanted for *_, wanted, _ in reads] == [(3, 4)]
+
+
+@on_virtual_time
+async def test_a_message_that_was_compacted_while_it_was_locked_does_not_come_back():
+    async with a_channel(**ARCHIVING) as (cluster, member, _):
+        topic = await Topic(cluster).follow(member)
+        working = Working(await open_queue(member, ack_wait_ms=600_000), credit=4)
+        await topic.native((b"a", b"0"), (b"b", b"old"), (b"c", b"2"), (b"b", b"3"))
+        jobs = await working.next(4)
+        await topic.set_policy()
+        await until(lambda: sum(one.messages for one in topic.archive.slices) == 3)
+        await working.say(Disposition.NACK, jobs[0], jobs[2])
+        working.worker.add_credit(1)
+        await working.next(1)
+        await working.say(Disposition.NACK, jobs[1])
+        working.worker.add_credit(9)
+        assert await working.payloads(1) == [b"2"]
+        assert row_of(member).finished == ((1, 2),)
+
+
+@on_virtual_time
+async def test_a_queue_that_cannot_deliver_does_not_read_in_circles(monkeypatch):
+    monkeypatch.setattr(payloads, "MOST_BYTES", 1)
+    reads, read = [], payloads.read_stretch
+
+    async def counted(*arguments):
+        reads.append(arguments)
+        await asyncio.sleep(0.01)
+        return await read(*arguments)
+
+    monkeypatch.setattr(payloads, "read_stretch", counted)
+    monkeypatch.setattr("woodpecker.streaming.node.queues.source.STRETCH_BYTES", 1)
+    async with a_channel() as (cluster, member, producing):
+        await open_queue(member)
+        for payload in (b"a", b"b", b"c"):
+            await producing.put(payload)
+        await Working(await open_queue(await next_leader(cluster))).next(3)
+        assert len(reads) <= 4

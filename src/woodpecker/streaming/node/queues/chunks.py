@@ -60,11 +60,6 @@ class Chunk:
         if isinstance(source, Entry) and source.messages < source.span:
             self.unpack()
 
-    @property
-    def is_unpacked(self) -> bool:
-        """Whether ``present`` is exact."""
-        return self._whole is not None
-
     def unpack(self) -> OutgoingBatch:
         """Return all its messages in columns."""
         if self._whole is None:
@@ -82,7 +77,8 @@ class Chunk:
 
     def hide_below(self, offset: int) -> None:
         """Leave out the messages below ``offset``, which were trimmed."""
-        self.present = tuple((max(a, offset), b) for a, b in self.present if b > offset)
+        if offset > self.offset:
+            self.present = tuple((max(a, offset), b) for a, b in self.present if b > offset)
 
     def select(self, where: Where) -> None:
         """Leave out the messages that do not pass a filter."""
@@ -106,9 +102,9 @@ class Chunk:
     def part(self, first: int, end: int) -> OutgoingBatch:
         """Return the messages of a range that lies within ``present``."""
         whole = self.unpack()
-        low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
-        if high - low == len(whole.seqs):
+        if end - first == len(whole.seqs):
             return whole
+        low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
         all_ = whole.messages
         messages = Messages(
             payloads=all_.payloads[low:high],

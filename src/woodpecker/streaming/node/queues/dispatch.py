@@ -24,12 +24,14 @@ def dispatch(
     handouts: dict[Worker, list[Handout]] = {}
     backlog = state.ready.count + max(0, end - state.next_unread)
     share, start = rules.fair_share(backlog, len(state.credit)), 0
+    is_starved = False
     while state.credit:
         offer = state.offer(start)
         if offer is None:
-            is_held_up = state.reclaim_until_ms or state.alone or state.ready.first_from(start)
+            if state.reclaim_until_ms or state.alone or state.ready.first_from(start):
+                break
             before = state.unfinished
-            if is_held_up or not _admit(state, payloads, end, room):
+            if is_starved := not _admit(state, payloads, end, room):
                 break
             room -= state.unfinished - before
             continue
@@ -41,15 +43,22 @@ def dispatch(
             start = state.next_unread if chunk is None else chunk.offset
             if start <= first:
                 break
-        elif worker.is_kafka or chunk.is_unpacked or not payloads.unpack(chunk):
-            count, cost_bytes = _portion(worker, chunk, min(last, chunk.end) - first, share)
-            deliveries = state.lock(number, first, first + count, now_ms)
-            worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
-            handout = Handout(chunk, first, first + count, deliveries, state.generation, cost_bytes)
-            handouts.setdefault(worker, []).append(handout)
-            if first + count == chunk.end or not state.ready.overlaps(first + count, chunk.end):
-                payloads.drop_if_spent(chunk)
-    if room > 0:
+            continue
+        if not worker.is_kafka:
+            chunk.unpack()
+        last = min(last, chunk.end)
+        if payloads.skip_absent(chunk, first, last):
+            continue
+        count, cost_bytes = _portion(worker, chunk, last - first, share)
+        last = first + count
+        deliveries = state.lock(number, first, last, now_ms)
+        worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
+        handout = Handout(chunk, first, last, deliveries, state.generation, cost_bytes)
+        handouts.setdefault(worker, []).append(handout)
+        if last == chunk.end or not state.ready.overlaps(last, chunk.end):
+            payloads.drop_if_spent(chunk)
+    # A queue that is held up must not read on, or it would evict and read the same in turns.
+    if room > 0 and (handouts or is_starved):
         payloads.read_ahead(end)
     return handouts
 
@@ -61,10 +70,9 @@ def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
     if room <= 0 or first >= end or chunk is None or chunk.offset > first:
         return False
     last = min(chunk.end, first + room)
-    if state.keys is None:
-        state.admit(first, last, chunk.seq)
-    elif chunk.is_unpacked or not payloads.unpack(chunk):
-        state.admit(first, last, chunk.seq, chunk.keys(first, last))
+    keys = () if state.keys is None else chunk.keys(first, last)
+    payloads.skip_absent(chunk, first, last)
+    state.admit(first, last, chunk.seq, keys)
     return True
 
 

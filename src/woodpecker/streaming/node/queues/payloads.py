@@ -71,15 +71,17 @@ class Payloads:
         row = self._chunks.first_from(offset)
         return None if row is None else row[2]
 
-    def unpack(self, chunk: Chunk) -> bool:
-        """Unpack a chunk, and return whether that has revealed offsets without a message."""
-        before = chunk.present
-        chunk.unpack()
-        if chunk.present == before:
+    def skip_absent(self, chunk: Chunk, first: int, end: int) -> bool:
+        """Finish the offsets of a range that hold no message, and return whether there are any.
+
+        Reading has not finished those that were locked then, or that only unpacking reveals.
+        """
+        if chunk.present == ((chunk.offset, chunk.end),):
             return False
-        for gap in missing(chunk.present, chunk.offset, chunk.end):
+        gaps = missing(chunk.present, first, end)
+        for gap in gaps:
             self._state.skip(*gap)
-        return True
+        return bool(gaps)
 
     # --- reading ---
 
@@ -137,9 +139,6 @@ class Payloads:
             self._retry_ms = 0
             if lane == _AHEAD:
                 self._ahead = stretch.end, stretch.place
-                # Late acknowledgements finish messages without a delivery that would drop them.
-                for chunk in list(self._sizes):
-                    self.drop_if_spent(chunk)
             self._add(stretch)
         del self._reads[lane]
         self._on_read(refusal)
@@ -182,6 +181,9 @@ class Payloads:
 
     def charge(self) -> None:
         """Tell the node's budget of the change in size. Call this after delivering, not before."""
+        # Late acknowledgements finish messages without a delivery that would drop their chunk.
+        while self._chunks and not self._is_needed(lowest := self._chunks.rows[0][2]):
+            self._drop(lowest)
         self._shrink(MOST_BYTES)
         change, self._charged_bytes = self.size_bytes - self._charged_bytes, self.size_bytes
         if change > 0:

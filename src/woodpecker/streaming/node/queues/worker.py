@@ -49,6 +49,7 @@ class Worker:
 
     def add_credit(self, messages: int, size_bytes: int = 0) -> None:
         """Ask for more. Delivery follows in the next turn of the event loop."""
+        self.queue.state.hear(self.number)
         self.change_credit(self.credit + messages, self.credit_bytes + size_bytes)
         self.queue.wake()
 
@@ -56,6 +57,7 @@ class Worker:
         """Replace the credit. Messages that are in memory are delivered before this returns."""
         self.change_credit(messages, size_bytes)
         if messages > 0:
+            self.queue.state.hear(self.number)
             self.queue.run()
 
     def change_credit(self, messages: int, size_bytes: int) -> None:
