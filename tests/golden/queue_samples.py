@@ -1,8 +1,12 @@
-"""The records of work queues."""
+"""The records of work queues, and a checkpoint of format 4."""
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.batch_meta import StreamColumn
+from tests.golden import share_samples
+
+from woodpecker.streaming.core.admission import meta_of
+from woodpecker.streaming.core.batch_meta import Create, StreamColumn, Term
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.queue_records import (
     ConfigureQueue,
     DeleteQueue,
@@ -38,3 +42,21 @@ BODIES = [
     DeleteQueue(channel=7, name="resize"),
 ]
 COLUMNS = [StreamColumn(term=2, limit=90, low=5, body=body) for body in BODIES]
+
+
+def _folded():
+    """Return a fold with a row in each table of level 4, and every field of a queue in use."""
+    fold = Fold()
+    story = [
+        (0, Term(incarnation="00ff", features=4)),
+        (7, Create(name="images")),
+        *((0, body) for body in (*BODIES[:3], *share_samples.BODIES)),
+    ]
+    # The queue is created at tick 11, which is the generation of its progress.
+    for tick, (vcid, body) in enumerate(story, 9):
+        fold.apply(meta_of(fold, body, tick=tick, limit=999, term=5, vcid=vcid))
+    assert fold.queues[7, "resize"].rejected
+    return fold
+
+
+FOLD = _folded()

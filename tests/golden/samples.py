@@ -12,6 +12,7 @@ from tests.golden import (
     archive_samples,
     group_samples,
     journal_sample,
+    queue_samples,
     share_samples,
     stream_samples,
     txn_samples,
@@ -361,6 +362,16 @@ BINARY = [
         file="stream-share-columns.v1",
         make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),
         value=share_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-queue-columns.v1",
+        make=lambda: stream_samples.encode_columns(queue_samples.COLUMNS),
+        value=queue_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-queue-checkpoint.v4",
+        make=lambda: encode_checkpoint(queue_samples.FOLD),
+        value=queue_samples.FOLD,
     ),
     Golden(
         file="stream-policy.v1",

@@ -215,7 +215,6 @@ class Deliveries:
     ) -> Ranges:  # fmt: skip
         """Apply what a worker says about messages of this generation. Return what is refused."""
         refused: list[Range] = []
-        self.hear(worker)
         for first, end in ranges:
             own = self._unlock(worker, first, end)
             for a, b, lock in own:

@@ -66,6 +66,7 @@ class World:
 
     def say(self, worker, disposition, *which, **more):
         ranges = merged((one, one + 1) for one in which)
+        self.state.hear(worker)
         return offsets(self.state.settle(worker, disposition, ranges, self.now, **more))
 
     def wait(self, time_ms):

@@ -90,6 +90,7 @@ class Worker:
             # A lone surrogate could not be written, and would block all later records.
             reason = reason.encode(errors="replace").decode()
         queue.wake()
+        queue.state.hear(self.number)
         return queue.state.settle(
             self.number, disposition, checked, queue.now_ms(), delay_ms=delay_ms, reason=reason
         )
