@@ -18,6 +18,7 @@ from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.coordinator.changing import Changes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import raise_level
@@ -317,7 +318,7 @@ async def test_idle_logs_below_level_3_share_their_looks_at_the_level(monkeypatc
             await raise_level(service.records)
             await asyncio.sleep(80)
             owners = service.node.owners.values()
-            assert {owner.serving.sequencer.fold.features for owner in owners} == {3}
+            assert {owner.serving.sequencer.fold.features for owner in owners} == {LEVEL}
 
 
 @on_virtual_time
