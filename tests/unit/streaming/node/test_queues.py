@@ -265,8 +265,9 @@ async def test_queues_need_level_four():
         with pytest.raises(Refused, match="cluster upgrade"):
             await open_queue(member)
         await cluster.admin.change(FEATURES, lambda _: Features(level=4))
-        await asyncio.sleep(1)
-        assert (await open_queue(member)).describe().waiting == 0
+        # Workers that start together right after the upgrade must all get in.
+        queues = await asyncio.gather(*(open_queue(member) for _ in range(5)))
+        assert len(set(queues)) == 1
 
 
 @on_virtual_time

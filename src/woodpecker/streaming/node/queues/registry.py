@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
@@ -32,6 +33,7 @@ from woodpecker.streaming.node.read.starts import channel_of
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.sequencer import moved
 
+LEVEL_WAIT_MS = 1_100
 _EARLIEST = Start(form=StartForm.EARLIEST)
 
 
@@ -48,6 +50,7 @@ class Queues:
         self._leader = leader
         self._running: dict[tuple[int, str], Queue] = {}
         self._ended: Refusal | None = None
+        self._looking = asyncio.Lock()
         self._epoch_ms = runtime.now_us() / 1000 - runtime.monotonic_ms()
         self._reclaim_until_ms = self._now_ms() + RECLAIM_MS
         self._inherited_ends = {key: fold.offsets[key[0]].next for key in fold.queues}
@@ -74,8 +77,7 @@ class Queues:
         """
         leader = self._leader
         with as_refusals():
-            if not await leader.has_level(QUEUES):
-                raise invalid(NEEDS_UPGRADE)
+            await self._check_level()
             await channel_of(leader, vcid)
             if self.find(vcid, name) is None:
                 if settings is None:
@@ -90,6 +92,17 @@ class Queues:
             raise Refused(refusal)
         assert queue is not None
         return queue
+
+    async def _check_level(self) -> None:
+        leader = self._leader
+        if await leader.has_level(QUEUES):
+            return
+        # A leader looks at the level only once a second. The refusal is final, so it must not
+        # rest on a look from before the upgrade, or on one that another request is still making.
+        await leader.runtime.sleep_ms(LEVEL_WAIT_MS)
+        async with self._looking:
+            if not await leader.has_level(QUEUES):
+                raise invalid(NEEDS_UPGRADE)
 
     async def _create(
         self, vcid: int, name: str, settings: QueueSettings, start: Start | int
