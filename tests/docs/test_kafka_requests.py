@@ -8,7 +8,7 @@ from woodpecker.kafka.wire.apis import APIS
 
 PAGE = Path(__file__).parents[2] / "docs" / "from-kafka.md"
 HEAD = "| key | request | versions | below feature level 3 |\n|---|---|---|---|\n"
-REFUSED_BELOW_3 = {"ConsumerGroupHeartbeat"}
+REFUSED_BELOW_3 = {"ConsumerGroupHeartbeat", "ShareGroupHeartbeat"}
 
 
 def span(first, last):

@@ -1,4 +1,4 @@
-// What a store below feature level 3 refuses, and share groups: java -cp 'jars/*' Unsupported.java ADDRESS
+// What a store below feature level 3 refuses: java -cp 'jars/*' Unsupported.java ADDRESS
 
 import java.time.Duration;
 import java.util.*;

@@ -47,7 +47,7 @@ def test_librdkafka_with_a_share_group(older):
     consumer.subscribe(["orders"])
     with pytest.raises(KafkaException, match="API version not supported"), consumer:
         consumer.poll(TIMEOUT_S)
-    assert "share groups are not supported" in service.log
+    assert "share groups need feature level 4" in service.log
 
 
 def test_librdkafka_with_transactions(older):

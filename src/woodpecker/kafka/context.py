@@ -11,6 +11,8 @@ from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Topics
 from woodpecker.kafka.session import Session
+from woodpecker.kafka.share_coordinator import ShareStates
+from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.txn_ports import Transactions
@@ -78,12 +80,14 @@ class RequestContext:
     authorizer: Authorizer
     quotas: ConsumerQuotas | None = None
     transactions: Transactions | None = None
+    queues: Queues | None = None
     auto_create: bool = True
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
+    share_states: ShareStates = field(default_factory=ShareStates)
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
         """Log for the operator why this client's request about a topic was refused."""

@@ -52,6 +52,7 @@ UNPROVEN = frozenset(
         Error.INCONSISTENT_GROUP_PROTOCOL,
     }
 )
+IS_SHARE_GROUP = "it is a share group, so consumers need another group.id"
 LIMITS = {
     Error.INCONSISTENT_GROUP_PROTOCOL: "all members need the same group.protocol and an assignor "
     "in common; stop them all to change either",
@@ -101,6 +102,12 @@ class RunningGroup:
         return bool(self.consumers.members) or is_stored
 
     @property
+    def is_share_group(self) -> bool:
+        """Whether the name is that of a share group, so that it admits no consumers [C94]."""
+        stored = self.log.share_groups.get(self.name)
+        return stored is not None and stored.is_created
+
+    @property
     def group(self) -> Group:
         """The group and its members in the terms of the classic protocol, whichever they use."""
         if not self.uses_consumer_protocol:
@@ -133,6 +140,8 @@ class RunningGroup:
         self, member: str, instance: str, generation: int, *, is_transactional: bool = False
     ) -> Error:
         """Return why a commit is refused, or NONE. Await nothing between this and the write."""
+        if self.is_share_group:
+            return Error.GROUP_ID_NOT_FOUND
         if self.consumers.members:
             return consumer.may_commit(
                 self.consumers, member, generation, is_transactional=is_transactional
@@ -199,7 +208,8 @@ class RunningGroup:
 
     async def _take(self, event: Event | Heartbeat) -> None:
         """Pass an event to the rules of the protocol that the group's members use."""
-        if isinstance(event, Heartbeat) and self._classic.members:
+        is_shared = self.is_share_group
+        if isinstance(event, Heartbeat) and (self._classic.members or is_shared):
             # Kafka answers the same when it cannot convert a group.
             error = (
                 Error.GROUP_ID_NOT_FOUND
@@ -207,7 +217,7 @@ class RunningGroup:
                 else Error.UNKNOWN_MEMBER_ID
             )
             await self._reply(event.call, Answer(error=error))
-        elif not isinstance(event, Heartbeat) and not self.consumers.members:
+        elif not isinstance(event, Heartbeat) and not (self.consumers.members or is_shared):
             await self._take_classic(event)
         elif isinstance(event, Join):
             await self._reply(event.call, Joined(error=Error.INCONSISTENT_GROUP_PROTOCOL))
@@ -264,7 +274,8 @@ class RunningGroup:
         error = answer if isinstance(answer, Error) else answer.error
         if error in LIMITS and not isinstance(answer, Answer) and error not in self._limits_logged:
             self._limits_logged.add(error)
-            _log.warning("group %r refused a member: %s", self.name, LIMITS[error])
+            reason = IS_SHARE_GROUP if self.is_share_group else LIMITS[error]
+            _log.warning("group %r refused a member: %s", self.name, reason)
         if error in UNPROVEN:
             # A replaced leader does not know which members its successor has admitted [C7].
             await self._retry(self.log.prove)
@@ -333,6 +344,10 @@ class Coordinator:
         for home, running in self._homes.items():
             for name in sorted({*home.groups, *running}):
                 yield name, running.get(name), home
+
+    def logs(self) -> list[GroupLog]:
+        """Return the group logs that this member leads."""
+        return list(self._homes)
 
     def forget(self, name: str) -> None:
         """Drop a deleted group from memory, unless a member has joined it meanwhile."""

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.admin import Address, Admin, error_name
+from woodpecker.kafka.groups.share import SHARE
 from woodpecker.kafka.groups.subscriptions import CONSUMER, partitions_in, topics_in
 from woodpecker.kafka.ports import READ_COMMITTED
+from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerDescribeRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
@@ -41,13 +43,15 @@ LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 MOST_LOOKS = 8  # fetches that return only markers, before a lag is reported as it stands
 DEAD = "Dead"
 NO_COMMIT = -1
-OFFSET_FETCH, CONSUMER_GROUP_DESCRIBE = 9, 69  # API keys
+OFFSET_FETCH, CONSUMER_GROUP_DESCRIBE, SHARE_GROUP_DESCRIBE = 9, 69, 77  # API keys
 REQUIRE_STABLE_FROM = 7  # a version of OffsetFetch
 NO_TOPIC = (
     Error.UNKNOWN_TOPIC_OR_PARTITION,
     Error.INVALID_TOPIC_EXCEPTION,
     Error.TOPIC_AUTHORIZATION_FAILED,
 )
+# An id that is not valid for a share group may still be that of a consumer group.
+NO_SHARE_GROUP = (Error.GROUP_ID_NOT_FOUND, Error.INVALID_REQUEST, Error.UNSUPPORTED_VERSION)
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
 Place = tuple[str, int]  # topic, partition
@@ -59,7 +63,8 @@ class Progress:
     """Describes a group's committed offset and lag in one partition.
 
     Attributes:
-        offset: The committed offset, or -1 if there is none.
+        offset: The committed offset, or -1 if there is none. A share group has its first unfinished
+            offset here.
         messages: The number of offsets from the first unread message to the end. It is 0 if only
             markers and aborted messages are left. Without a commit, all messages are unread.
         seconds: The age of that message, or None if there is none or it cannot be read.
@@ -101,7 +106,7 @@ class GroupFacts:
 
 
 class GroupAdmin(Admin):
-    """Lists, describes, resets and deletes consumer groups. Use it in ``async with``.
+    """Lists, describes, resets and deletes consumer and share groups. Use it in ``async with``.
 
     Every method can raise Unavailable.
     """
@@ -123,23 +128,31 @@ class GroupAdmin(Admin):
                 # A group may have been deleted since it was listed.
                 if found.group_state != DEAD:
                     described.append(await self._facts(home, found))
+                elif shared := await self._share_group(home, found.group_id):
+                    described.append(await self._share_facts(home, shared))
         return sorted(described, key=lambda facts: facts.group)
 
     async def exists(self, group: str) -> bool:
-        """Return whether the group has members or committed offsets."""
-        return (await self._look_at(await self._home(group), group)).group_state != DEAD
+        """Return whether the group has members or committed offsets, or is a share group."""
+        home = await self._home(group)
+        is_dead = (await self._look_at(home, group)).group_state == DEAD
+        return not is_dead or await self._share_group(home, group) is not None
 
     async def describe(self, group: str) -> GroupFacts:
         """Describe one group. Raises: NotFound."""
         home = await self._home(group)
         found = await self._look_at(home, group)
-        if found.group_state == DEAD:
-            raise _missing(group)
-        return await self._facts(home, found)
+        if found.group_state != DEAD:
+            return await self._facts(home, found)
+        if shared := await self._share_group(home, group):
+            return await self._share_facts(home, shared)
+        raise _missing(group)
 
     async def protocol_of(self, group: str) -> str:
-        """Return "classic" or "consumer", as in the clients' setting ``group.protocol``."""
+        """Return "classic" or "consumer", as in the clients' setting ``group.protocol``, or "share"."""
         home = await self._home(group)
+        if await self._share_group(home, group):
+            return SHARE
         if not await self._offers(home, CONSUMER_GROUP_DESCRIBE, 0):
             return "classic"
         (found,) = (await self._ask(home, ConsumerDescribeRequest(group_ids=[group]), 0)).groups
@@ -173,7 +186,10 @@ class GroupAdmin(Admin):
             NotFound, OutOfRange: As in ``places``.
         """
         wanted = await self.places(topic, time, offset, partition)
-        await self._commit(group, topic, wanted)
+        if await self._share_group(await self._home(group), group):
+            await self._restart(group, topic, wanted)
+        else:
+            await self._commit(group, topic, wanted)
         return wanted
 
     async def places(
@@ -238,6 +254,51 @@ class GroupAdmin(Admin):
                 partitions_in(one.member_assignment) if subscribes else [] for one in found.members
             ],
         )
+
+    async def _share_group(self, home: Address, group: str) -> shares.DescribedShareGroup | None:
+        if not await self._offers(home, SHARE_GROUP_DESCRIBE, 1):
+            return None
+        found: shares.DescribedShareGroup
+        (found,) = (await self._ask(home, shares.ShareDescribeRequest(group_ids=[group]))).groups
+        if found.error_code in NO_SHARE_GROUP:
+            return None
+        _check(found.error_code, group)
+        return found
+
+    async def _share_facts(self, home: Address, found: shares.DescribedShareGroup) -> GroupFacts:
+        asked = [shares.AskedShareGroup(group_id=found.group_id)]
+        (answer,) = (await self._ask(home, shares.DescribeShareOffsetsRequest(groups=asked))).groups
+        _check(answer.error_code, found.group_id)
+        queues = {(t.topic_name, p.partition_index): p for t in answer.topics for p in t.partitions}
+        leaders = await self._leaders({topic for topic, _ in queues})
+        starts = {place: one.start_offset for place, one in queues.items()}
+        return GroupFacts(
+            group=found.group_id,
+            state=found.group_state,
+            type=SHARE,
+            clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
+            # Messages are finished in any order, so the lag can be less than the distance.
+            partitions=[
+                replace(one, messages=min(one.messages, queues[one.topic, one.partition].lag))
+                for one in await self._progress(starts, leaders)
+            ],
+            assigned=[
+                [(t.topic_name, at) for t in one.assignment.topic_partitions for at in t.partitions]
+                for one in found.members
+            ],
+        )
+
+    async def _restart(self, group: str, topic: str, wanted: dict[Place, int]) -> None:
+        starts = [
+            shares.NewShareStart(partition_index=index, start_offset=offset)
+            for (_, index), offset in wanted.items()
+        ]
+        topics = [shares.NewShareStarts(topic_name=topic, partitions=starts)]
+        request = shares.AlterShareOffsetsRequest(group_id=group, topics=topics)
+        answer = await self._ask(await self._home(group), request)
+        _check(answer.error_code, group)
+        for one in answer.responses[0].partitions:
+            _check(one.error_code, topic)
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:
         found: DescribedGroup

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.kafka.catch_up import CatchUpPace
+from woodpecker.kafka.share_ports import ShareLog
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation, Group
@@ -420,7 +421,7 @@ class Partitions(Protocol):
 # ---------------------------------------------------------------------------------------- groups
 
 
-class GroupLog(Protocol):
+class GroupLog(ShareLog, Protocol):
     """Stores the consumer groups that belong to one log, while this member leads that log.
 
     Writes are durable when they return. Requests can raise Refused with NOT_LEADER_OR_FOLLOWER,

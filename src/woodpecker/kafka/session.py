@@ -12,6 +12,7 @@ from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
+from woodpecker.kafka.share_session import ShareSession
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
 
@@ -41,6 +42,7 @@ class Session:
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
         idle_partitions: The Fetch responses for partitions that have not changed.
+        share_session: The partitions and locks of a client that belongs to a share group.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
             until which later batches must wait for it.
@@ -66,4 +68,5 @@ class Session:
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)
     idle_partitions: IdlePartitions = field(default_factory=IdlePartitions)
+    share_session: ShareSession = field(default_factory=ShareSession)
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)

@@ -125,6 +125,7 @@ class MemoryLog:
         self.settings = {}
         self.groups = GroupTable()
         self.consumer_groups = ConsumerGroupTable()
+        self.share_groups = {}
         self.vcids = itertools.count(1)
         self.address = ("", 0)
         self.tick = 0

@@ -13,6 +13,7 @@ from woodpecker.codec.kafka_records import Record, head_with, pack, read_head, u
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import BrokerAddress, RequestContext
@@ -155,6 +156,7 @@ class Service:
             topics=ChannelTopics(env),
             partitions=partitions,
             transactions=LedTransactions(self.node, partitions),
+            queues=ShareQueues(env, groups, partitions),
             groups=groups,
             coordinator=Coordinator(self.runtime, groups),
             brokers=self,

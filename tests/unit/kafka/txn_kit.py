@@ -14,6 +14,7 @@ from tests.unit.streaming.node.kit import Site
 from woodpecker.codec.kafka_records import CONTROL, TRANSACTIONAL, read_head, unpack
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import BrokerAddress, RequestContext
@@ -100,6 +101,7 @@ class Broker:
             runtime=runtime,
             topics=ChannelTopics(env),
             partitions=partitions,
+            queues=ShareQueues(env, groups, partitions),
             groups=groups,
             coordinator=Coordinator(runtime, groups, first_wait_ms=0),
             brokers=self.cluster,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from woodpecker.kafka import share_settings
+from woodpecker.kafka.api.share_configs import configure_group, group_settings
 from woodpecker.kafka.api.topics import (
     DEFAULT_PARTITIONS,
     TOPICS_AT_ONCE,
@@ -31,8 +33,8 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 
-TOPIC, BROKER = 2, 4
-OF_TOPIC, OF_BROKER, DEFAULT = 1, 4, 5  # where a value comes from
+TOPIC, BROKER, GROUP = 2, 4, 32
+OF_TOPIC, OF_BROKER, DEFAULT, OF_GROUP = 1, 4, 5, 8  # where a value comes from
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
 
 # Tools and Kafka Connect read these broker settings. They are read-only and describe how the
@@ -50,7 +52,7 @@ OF_BROKERS = {
 async def describe_configs(
     context: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
-    """Return the settings of topics and brokers."""
+    """Return the settings of topics, brokers and share groups."""
 
     async def describe(asked: AskedResource) -> ResourceResponse:
         answer = ResourceResponse(
@@ -82,6 +84,9 @@ async def _settings(
         shown = _shown(OF_BROKERS, given, OF_BROKER)
         for one in shown:
             one.read_only = True
+    elif asked.resource_type == GROUP:
+        given = await group_settings(context, asked.resource_name)
+        shown = _shown(share_settings.SETTINGS, given, OF_GROUP)
     else:
         text = f"resources of type {asked.resource_type} have no settings"
         raise Refused(Error.INVALID_REQUEST, text)
@@ -154,17 +159,30 @@ async def _alter(
 async def _configure(
     context: RequestContext, resource: AlteredResource | ChangedResource, *, validate_only: bool
 ) -> None:
+    name = resource.resource_name
+    if resource.resource_type == GROUP:
+        stored = await group_settings(context, name)
+        changes = _changes(resource, stored)
+        share_settings.check(changes, stored)
+        if not validate_only:
+            await configure_group(context, name, changes)
+        return
     if resource.resource_type != TOPIC:
-        text = "only settings of topics can be changed; those of the service are given to `up`"
+        text = "only topics and share groups have settings to change; give the others to `up`"
         raise Refused(Error.INVALID_REQUEST, text)
-    topic = await managed_topic(context, resource.resource_name)
-    if isinstance(resource, ChangedResource):
-        changes = {one.name: _changed(one, topic.settings) for one in resource.configs}
-    else:
-        changes = dict.fromkeys(topic.settings) | {one.name: one.value for one in resource.configs}
+    topic = await managed_topic(context, name)
+    changes = _changes(resource, topic.settings)
     check(changes, topic.settings)
     if not validate_only:
         warn_of_caveats(await context.topics.configure(topic.name, changes), changes)
+
+
+def _changes(
+    resource: AlteredResource | ChangedResource, stored: Mapping[str, str]
+) -> dict[str, str | None]:
+    if isinstance(resource, ChangedResource):
+        return {one.name: _changed(one, stored) for one in resource.configs}
+    return dict.fromkeys(stored) | {one.name: one.value for one in resource.configs}
 
 
 def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:

@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer
+from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer, may_subscribe
 from woodpecker.kafka.api.group_admin import proven_group
-from woodpecker.kafka.api.login import check_group, note, refusal
-from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.refusals import Rejected, group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
 from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
 from woodpecker.kafka.groups.subscriptions import by_topic
@@ -31,7 +32,6 @@ from woodpecker.kafka.wire.consumer_groups_api import (
     TopicPartitions,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
 from woodpecker.streaming.core.group_members import AWAY, GroupMember, MatchedTopic, Partition
 
@@ -54,10 +54,6 @@ _EXPLANATIONS = {
 }
 
 
-class _Rejected(Refused):
-    """Reports an error that goes to the client as it is, and into the server's log."""
-
-
 # ------------------------------------------------------------------------------------ heartbeats
 
 
@@ -67,7 +63,7 @@ async def heartbeat(
     """Let a member join, leave or continue, and tell it its partitions."""
     try:
         return await _heartbeat(context, request)
-    except _Rejected as rejected:
+    except Rejected as rejected:
         context.warn_of(f"group {request.group_id!r}", rejected.reason, rejected.message)
         return ConsumerHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
     except Refused as refused:
@@ -81,12 +77,14 @@ async def _heartbeat(
     """Raises: Refused."""
     name, cluster = request.group_id, context.brokers.cluster_id
     if await context.feature_level() < CONSUMER_PROTOCOL:
-        raise _Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+        raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     _validate(context, request)
     check_group(context, name)
     # From version 1 on, clients choose their ids.
     member = request.member_id or context.runtime.token()
     await check_newcomer(context, name, member)
+    if context.coordinator.find(name).is_share_group:
+        raise Rejected(Error.GROUP_ID_NOT_FOUND, IS_SHARE_GROUP)
     settings = _settings(context, request)
     topics = await _topics(context, request, settings) if request.member_epoch >= JOIN else None
     owned = None
@@ -111,7 +109,7 @@ async def _heartbeat(
     answer = await context.coordinator.find(name).ask(make)
     assert isinstance(answer, Answer)
     if answer.error in _EXPLANATIONS:
-        raise _Rejected(answer.error, _EXPLANATIONS[answer.error])
+        raise Rejected(answer.error, _EXPLANATIONS[answer.error])
     assignment = [
         TopicPartitions(topic_id=topic_id(cluster, vcid), partitions=indexes)
         for vcid, indexes in by_topic(answer.assigned or ()).items()
@@ -126,17 +124,17 @@ async def _heartbeat(
 
 
 def _validate(context: RequestContext, request: ConsumerHeartbeatRequest) -> None:
-    """Raise _Rejected if the request can never succeed."""
+    """Raise Rejected if the request can never succeed."""
     if problem := _problem(context, request):
-        raise _Rejected(Error.INVALID_REQUEST, problem)
+        raise Rejected(Error.INVALID_REQUEST, problem)
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
         text = f"there is no assignor {request.server_assignor[:100]!r}: use uniform or range"
-        raise _Rejected(Error.UNSUPPORTED_ASSIGNOR, text)
+        raise Rejected(Error.UNSUPPORTED_ASSIGNOR, text)
     if request.subscribed_topic_regex:
         try:
             matcher(request.subscribed_topic_regex)
         except Refused as refused:
-            raise _Rejected(refused.reason, refused.message) from None
+            raise Rejected(refused.reason, refused.message) from None
 
 
 def _problem(context: RequestContext, request: ConsumerHeartbeatRequest) -> str:
@@ -195,24 +193,7 @@ async def _topics(
         if is_new:
             raise
         return None  # the group goes on while the store is unreachable
-    return tuple(topic for topic in found if _is_readable(context, topic[0], names))
-
-
-def _is_readable(context: RequestContext, topic: str, names: Sequence[str]) -> bool:
-    """Return whether the user may read the topic. One that is hidden from them does not exist.
-
-    Raises:
-        Refused: The user names a topic that they see but may not read, or nothing is known yet.
-    """
-    refused = refusal(context, Right.READ, topic)
-    if refused is None:
-        return True
-    if refused.reason is Error.LEADER_NOT_AVAILABLE:
-        raise refused
-    if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED and topic in names:
-        note(context, Right.READ, topic, refused=refused.message)
-        raise _Rejected(refused.reason, refused.message)
-    return False
+    return tuple(topic for topic in found if may_subscribe(context, topic[0], names))
 
 
 # ------------------------------------------------------------------------------------ describing

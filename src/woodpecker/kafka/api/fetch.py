@@ -107,7 +107,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     return FetchResponse(session_id=session.id, responses=responses)
 
 
-def _count_consumer(context: RequestContext, topic: str) -> None:
+def count_consumer(context: RequestContext, topic: str) -> None:
     """Raise Refused if this client would be one consumer too many for a quota on the topic."""
     quotas, rules = context.quotas, context.authorizer.rules
     if quotas is None or rules is None or not rules.quotas:
@@ -160,7 +160,7 @@ class _FetchPoll:
         earlier, topic.reads = topic.reads, {}
         try:
             check(self._context, Right.READ, topic.name)
-            _count_consumer(self._context, topic.name)
+            count_consumer(self._context, topic.name)
         except Refused as refusal:
             self._size -= sum(read.size_bytes for read in earlier.values())
             topic.idle = [None] * len(topic.rows)

@@ -7,9 +7,10 @@ the group's name (``login.check_group``).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
+from woodpecker.kafka.api.refusals import Rejected
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import Group, Member
@@ -39,6 +40,23 @@ def topic_error(context: RequestContext, topic: str) -> Error:
     return Error.NONE
 
 
+def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> bool:
+    """Return whether the user may read the topic. One that is hidden from them does not exist.
+
+    Raises:
+        Refused: The user names a topic that they see but may not read, or nothing is known yet.
+    """
+    refused = refusal(context, Right.READ, topic)
+    if refused is None:
+        return True
+    if refused.reason is Error.LEADER_NOT_AVAILABLE:
+        raise refused
+    if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED and topic in names:
+        note(context, Right.READ, topic, refused=refused.message)
+        raise Rejected(refused.reason, refused.message)
+    return False
+
+
 class GroupAccess:
     """Makes the access decisions of one request. Call ``load`` first; no other method waits."""
 
@@ -46,25 +64,25 @@ class GroupAccess:
         self._context = context
         # Only the grant "*" fits the name "*". Cluster members pass too, and so do all clients of a
         # service without users.
-        self._is_unlimited = is_readable(context, "*")
+        self.is_unlimited = is_readable(context, "*")
         self._names: dict[int, str] | None = None
 
     async def load(self) -> None:
         """Map vcids to topic names, because offsets are stored by vcid. Raises: Refused."""
-        if self._names is None and not self._is_unlimited:
+        if self._names is None and not self.is_unlimited:
             found = await all_topics(self._context).list()
             self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
     def is_hidden(self, group: Group, stored: StoredGroup | None) -> bool:
         """Return whether the group has topics and the client may read none of them."""
-        if self._is_unlimited:
+        if self.is_unlimited:
             return False
         topics = {*_subscribed(group), *self._committed(stored)}
         return bool(topics) and not any(is_readable(self._context, topic) for topic in topics)
 
     def reads_all(self, group: Group, stored: StoredGroup | None) -> bool:
         """Return whether the client may read every topic of the group."""
-        return self._is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
+        return self.is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
 
     def shown_members(self, group: Group, stored: StoredGroup | None) -> list[Member]:
         """Return only the members whose topics the client may all read, as metadata names them."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
+from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
 from woodpecker.kafka.api.group_access import GroupAccess, topic_error
 from woodpecker.kafka.api.login import check_group, note
@@ -11,6 +12,7 @@ from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
+from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import Group, Member, Phase
 from woodpecker.kafka.ports import GroupLog, Refused
@@ -44,15 +46,31 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
     states = {state.strip().lower() for state in request.states_filter}
     types = {kind.strip().lower() for kind in request.types_filter}
+    for one in (*_consumer_groups(context, access), *_share_groups(context, access)):
+        is_wanted = not states or one.group_state.lower() in states
+        is_wanted = is_wanted and (not types or one.group_type in types)
+        if is_wanted and context.authorizer.group_refusal(one.group_id, principal) is None:
+            groups.append(one)
+    return ListGroupsResponse(groups=groups)
+
+
+def _consumer_groups(context: RequestContext, access: GroupAccess) -> Iterator[ListedGroup]:
     for name, running, home in context.coordinator.all():
         known, group = home.groups.get(name), Group() if running is None else running.group
-        is_shown = (known is not None or group.members) and not access.is_hidden(group, known)
-        if is_shown and context.authorizer.group_refusal(name, principal) is None:
-            one = _listed(name, running, home)
-            has_state = not states or one.group_state.lower() in states
-            if has_state and (not types or one.group_type in types):
-                groups.append(one)
-    return ListGroupsResponse(groups=groups)
+        if (known is not None or group.members) and not access.is_hidden(group, known):
+            yield _listed(name, running, home)
+
+
+def _share_groups(context: RequestContext, access: GroupAccess) -> Iterator[ListedGroup]:
+    for log in context.coordinator.logs():
+        for name, stored in sorted(log.share_groups.items()):
+            state = context.share_states.of(log, name)
+            state.expire(context.runtime.monotonic_ms())
+            group, known = as_consumers(state.members, [t.vcid for t in stored.topics.values()])
+            if stored.is_created and not access.is_hidden(group, known):
+                yield ListedGroup(
+                    group_id=name, protocol_type=SHARE, group_state=group.phase, group_type=SHARE
+                )
 
 
 def _listed(name: str, running: RunningGroup | None, home: GroupLog) -> ListedGroup:
@@ -131,6 +149,9 @@ async def delete_groups(
 
 async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:
     running = await proven_group(context, name, access)
+    if running.is_share_group:
+        await share_admin.delete_group(context, name, access)
+        return Error.NONE
     stored = running.log.groups.get(name)
     if not access.reads_all(running.group, stored):
         note(context, "delete group", name, refused="it reads topics that this user may not read")

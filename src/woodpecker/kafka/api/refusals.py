@@ -26,6 +26,10 @@ _DEFECTS = {
 }
 
 
+class Rejected(Refused):
+    """Reports an error that goes to a group member as it is, and into the server's log."""
+
+
 def batch_error_of(bad: BadBatch) -> Error:
     """Return the error code for a record batch that failed validation."""
     return _DEFECTS[bad.defect]

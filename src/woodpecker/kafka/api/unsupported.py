@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.wire.apis import SHARE_HEARTBEAT, STREAMS_HEARTBEAT, Api
+from woodpecker.kafka.wire.apis import STREAMS_HEARTBEAT, Api
 from woodpecker.kafka.wire.errors import Error
 
 _ADVICE = {
-    SHARE_HEARTBEAT: "share groups are not supported: use a consumer group",
     STREAMS_HEARTBEAT: "streams groups are not supported: set group.protocol=classic",
 }
 

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import Brokers, RequestContext
@@ -44,6 +45,7 @@ def start_backend(
         topics=ChannelTopics(env),
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
+        queues=ShareQueues(env, groups, partitions),
         groups=groups,
         coordinator=coordinator,
         brokers=brokers,

@@ -16,7 +16,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
-from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
+from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, QUEUES
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import (
     Committed,
@@ -29,6 +29,7 @@ from woodpecker.streaming.core.groups import (
 )
 from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
@@ -57,6 +58,15 @@ class LedGroupLog:
     def consumer_groups(self) -> Mapping[str, ConsumerGroup]:
         """The members of those that use the consumer protocol, as written so far."""
         return self.leader.sequencer.fold.consumer_groups
+
+    @property
+    def share_groups(self) -> Mapping[str, ShareGroup]:
+        """The share groups as written so far."""
+        return self.leader.sequencer.fold.share_groups
+
+    def check_ownership(self) -> None:
+        """Make a leader that was replaced find that out soon."""
+        self.leader.check_ownership_if_stale()
 
     async def prove(self) -> None:
         """Prove that this node led the log after the call began and ``groups`` is durable."""
@@ -90,15 +100,26 @@ class LedGroupLog:
 
     async def record_members(self, records: Sequence[MemberRecord]) -> None:
         """Store changes to members that use the consumer protocol. Raises: Refused."""
+        await self._allow(CONSUMER_PROTOCOL)
+        await self._submit(records)
+
+    async def allow_shares(self) -> None:
+        """Return when the log accepts the records of share groups. Raises: Refused."""
+        await self._allow(QUEUES)
+
+    async def record_shares(self, records: Sequence[ShareRecord]) -> None:
+        """Store changes to share groups, after ``allow_shares``. Raises: Refused."""
+        await self._submit(records)
+
+    async def _allow(self, level: int) -> None:
         try:
-            has_level = await self.leader.has_level(CONSUMER_PROTOCOL)
+            has_level = await self.leader.has_level(level)
         except WoodpeckerError as error:
             raise refused_by(error) from error
         await self._check()
         if not has_level:
             text = f"the log of {self.leader.name} has not reached the store's feature level yet"
             raise Refused(Error.LEADER_NOT_AVAILABLE, text)
-        await self._submit(records)
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: Refused."""
@@ -150,7 +171,9 @@ class LedGroupLog:
         await self._check()
         await self._submit(bodies)
 
-    async def _submit(self, bodies: Sequence[Commit | Rebalance | Forget | MemberRecord]) -> None:
+    async def _submit(
+        self, bodies: Sequence[Commit | Rebalance | Forget | MemberRecord | ShareRecord]
+    ) -> None:
         leader = self.leader
         answers: list[asyncio.Future[Refusal | None]] = []
         try:
@@ -231,11 +254,7 @@ class LedGroups:
 
     async def coordinator(self, group: str) -> str:
         """Return the name of the group's coordinator. Raises: Refused: LEADER_NOT_AVAILABLE."""
-        try:
-            homes = self._homes or await self._find_homes()
-        except WoodpeckerError as error:
-            raise refused_by(error) from error
-        owner = self._owner_of(_pchannel(group, homes)) if homes else None
+        owner = self._owner_of(await self.pchannel_of(group))
         if owner is None:
             raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
         return owner.node
@@ -253,12 +272,20 @@ class LedGroups:
         found = await self._fetch(group)
         return {**_by_vcid(found), **dict.fromkeys(found.pending)}
 
-    async def _fetch(self, group: str) -> CommittedOffsets:
+    async def pchannel_of(self, group: str) -> str:
+        """Return the pchannel that holds the group. Raises: Refused: LEADER_NOT_AVAILABLE."""
         try:
             homes = self._homes or await self._find_homes()
-            if not homes:
-                raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
-            return await self._ask(GetCommitted(pchannel=_pchannel(group, homes), group=group))
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        if not homes:
+            raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
+        return _pchannel(group, homes)
+
+    async def _fetch(self, group: str) -> CommittedOffsets:
+        request = GetCommitted(pchannel=await self.pchannel_of(group), group=group)
+        try:
+            return await self._ask(request)
         except WoodpeckerError as error:
             raise refused_by(error) from error
 

@@ -95,6 +95,12 @@ class ChannelTopics:
         await in_waves(self._parts_of, unknown, LOCATED_AT_ONCE, lambda head: head.partitions)
         return [self._topic(head, await self._parts_of(head)) for head in heads]
 
+    async def channels(self, name: str) -> Sequence[Channel]:
+        """Return the channels of a topic's partitions, or none if it is missing. Raises: Refused."""
+        found = await self._ask(Locate(names=[name]), "find topics")
+        heads = [channel for channel in found.channels if not channel.topic]
+        return [heads[0], *await self._parts_of(heads[0])] if heads else []
+
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
         """Return the number of partitions of every channel under a prefix. Raises: Refused."""
         found = await self._listed(ListChannels(prefix=prefix))

@@ -11,11 +11,13 @@ from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import session_api as session
+from woodpecker.kafka.wire import share_fetch_api as share_fetch
+from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
-from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS
+from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS, QUEUES
 
 NEVER = 0x7FFF
 
@@ -54,7 +56,6 @@ class Api:
 API_VERSIONS = 18
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36
-SHARE_HEARTBEAT = 76
 STREAMS_HEARTBEAT = 88
 
 # librdkafka before 2.11.1 looks for specific versions: Produce 3 and 7, Fetch 4 and 10, ListOffsets
@@ -244,21 +245,82 @@ _ALL = (
         flexible_from=0,
         levels={0: CONSUMER_PROTOCOL},
     ),
+    # This is advertised at every level, and refused below its own, for the reason given below.
+    Api(
+        76,
+        "ShareGroupHeartbeat",
+        shares.ShareHeartbeatRequest,
+        shares.ShareHeartbeatResponse,
+        1,
+        1,
+        flexible_from=0,
+    ),
+    Api(
+        77,
+        "ShareGroupDescribe",
+        shares.ShareDescribeRequest,
+        shares.ShareDescribeResponse,
+        1,
+        1,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
+    Api(
+        78,
+        "ShareFetch",
+        share_fetch.ShareFetchRequest,
+        share_fetch.ShareFetchResponse,
+        1,
+        2,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
+    Api(
+        79,
+        "ShareAcknowledge",
+        share_fetch.ShareAcknowledgeRequest,
+        share_fetch.ShareAcknowledgeResponse,
+        1,
+        2,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
+    Api(
+        90,
+        "DescribeShareGroupOffsets",
+        shares.DescribeShareOffsetsRequest,
+        shares.DescribeShareOffsetsResponse,
+        0,
+        1,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
+    Api(
+        91,
+        "AlterShareGroupOffsets",
+        shares.AlterShareOffsetsRequest,
+        shares.AlterShareOffsetsResponse,
+        0,
+        0,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
+    Api(
+        92,
+        "DeleteShareGroupOffsets",
+        shares.DeleteShareOffsetsRequest,
+        shares.DeleteShareOffsetsResponse,
+        0,
+        0,
+        flexible_from=0,
+        levels={0: QUEUES},
+    ),
 )
 APIS = {api.key: api for api in _ALL}
 
 # These are advertised only to be refused. Otherwise librdkafka would wait in silence for a broker
 # that has them, and no client would give the server a chance to log what it wanted.
 _REFUSED = (
-    Api(
-        SHARE_HEARTBEAT,
-        "ShareGroupHeartbeat",
-        unsupported.UnreadRequest,
-        unsupported.ShareHeartbeatResponse,
-        1,
-        1,
-        flexible_from=0,
-    ),
     Api(
         STREAMS_HEARTBEAT,
         "StreamsGroupHeartbeat",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.kafka.wire.consumer_groups_api import Assignment
 from woodpecker.kafka.wire.tables import Int8, Int16, Int32, Text, message
 
 NoArray = Sequence[Int8] | None  # never has elements, so their layout does not matter
@@ -13,17 +12,6 @@ NoArray = Sequence[Int8] | None  # never has elements, so their layout does not 
 @message
 class UnreadRequest:
     """Stands for a request that is refused whatever it says."""
-
-
-@message
-class ShareHeartbeatResponse:
-    throttle_time_ms: Int32 = 0
-    error_code: Int16
-    error_message: Text | None
-    member_id: Text | None = None
-    member_epoch: Int32 = 0
-    heartbeat_interval_ms: Int32 = 0
-    assignment: Assignment | None = None
 
 
 @message

@@ -1,0 +1,197 @@
+"""Handles the requests that describe, reset and delete the offsets of share groups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from woodpecker.kafka.api import share_groups
+from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_error
+from woodpecker.kafka.api.login import note
+from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import Refused, Topic
+from woodpecker.kafka.share_coordinator import RunningShareGroup
+from woodpecker.kafka.share_ports import QueueProgress
+from woodpecker.kafka.topic_ids import topic_id
+from woodpecker.kafka.wire import share_groups_api as api
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.tables import NO_UUID
+from woodpecker.streaming.core.share_groups import DeleteShareGroup
+
+
+async def _topics(context: RequestContext, names: list[str]) -> dict[str, Topic]:
+    return {topic.name: topic for topic in await context.topics.find(names)}
+
+
+def _id_of(context: RequestContext, topic: Topic | None) -> bytes:
+    if topic is None:
+        return NO_UUID
+    return topic_id(context.brokers.cluster_id, topic.partitions[0].vcid)
+
+
+def _error_of(context: RequestContext, name: str, topic: Topic | None) -> Error:
+    return topic_error(context, name) or (Error.NONE if topic else Error.UNKNOWN_TOPIC_OR_PARTITION)
+
+
+def _check_empty(group: RunningShareGroup) -> None:
+    if group.state.members:
+        raise Refused(Error.NON_EMPTY_GROUP, f"group {group.name!r} has members: stop them first")
+
+
+# ------------------------------------------------------------------------------------ describing
+
+
+async def describe_offsets(
+    context: RequestContext, request: api.DescribeShareOffsetsRequest
+) -> api.DescribeShareOffsetsResponse:
+    """Return the first unfinished offset and the lag in each partition."""
+    groups, access = [], GroupAccess(context)
+    for asked in request.groups:
+        answer = api.ShareGroupOffsets(group_id=asked.group_id)
+        try:
+            answer.topics = await _offsets(context, asked, access)
+        except Refused as refused:
+            answer.error_code, answer.error_message = group_error_of(refused), refused.message
+        groups.append(answer)
+    return api.DescribeShareOffsetsResponse(groups=groups)
+
+
+async def _offsets(
+    context: RequestContext, asked: api.AskedShareGroup, access: GroupAccess
+) -> list[api.ShareTopicOffsets]:
+    group = await share_groups.proven(context, asked.group_id, access)
+    wanted: Mapping[str, Sequence[int] | None]
+    if asked.topics is None:
+        wanted = {name: None for name in group.stored.topics if is_readable(context, name)}
+    else:
+        wanted = {one.topic_name: one.partitions for one in asked.topics}
+    topics, answers = await _topics(context, list(wanted)), []
+    for name, indexes in wanted.items():
+        topic, error = topics.get(name), topic_error(context, name)
+        found: Mapping[int, QueueProgress] = {}
+        if topic is not None and not error:
+            found = await group.queues.progress(group.name, name, topic.partitions[0].vcid)
+        partitions = []
+        for index in sorted(found) if indexes is None else indexes:
+            one = api.SharePartitionOffset(partition_index=index, error_code=error)
+            if topic is not None and index in found:
+                one.start_offset, one.lag = found[index].start, found[index].lag
+            partitions.append(one)
+        if partitions:
+            known = _id_of(context, topic)
+            answers.append(
+                api.ShareTopicOffsets(topic_name=name, topic_id=known, partitions=partitions)
+            )
+    return answers
+
+
+# ------------------------------------------------------------------------------------- resetting
+
+
+async def alter_offsets(
+    context: RequestContext, request: api.AlterShareOffsetsRequest
+) -> api.AlterShareOffsetsResponse:
+    """Let a group without members begin again at the given offsets. A missing one is created."""
+    access = GroupAccess(context)
+    try:
+        group = await share_groups.proven(context, request.group_id, access)
+        topics = await _topics(context, [one.topic_name for one in request.topics])
+        async with group.state.lock:
+            if group.stored.is_created:
+                share_groups.check_exists(group, access)
+            _check_empty(group)
+            responses = [
+                await _alter(context, group, one, topics.get(one.topic_name))
+                for one in request.topics
+            ]
+    except Refused as refused:
+        error = group_error_of(refused)
+        return api.AlterShareOffsetsResponse(error_code=error, error_message=refused.message)
+    return api.AlterShareOffsetsResponse(responses=responses)
+
+
+async def _alter(
+    context: RequestContext,
+    group: RunningShareGroup,
+    asked: api.NewShareStarts,
+    topic: Topic | None,
+) -> api.AlteredShareTopic:
+    name, error = asked.topic_name, _error_of(context, asked.topic_name, topic)
+    answers, offsets = [], {}
+    for one in asked.partitions:
+        answer = api.AlteredSharePartition(partition_index=one.partition_index, error_code=error)
+        answers.append(answer)
+        if topic is None or error:
+            continue
+        if not 0 <= one.partition_index < len(topic.partitions):
+            answer.error_code = Error.UNKNOWN_TOPIC_OR_PARTITION
+        elif one.start_offset < 0:
+            answer.error_code = Error.OFFSET_OUT_OF_RANGE
+        else:
+            offsets[one.partition_index] = one.start_offset
+    if topic is not None and offsets:
+        vcid = topic.partitions[0].vcid
+        await share_groups.create(context, group)
+        await group.note_topic(name, vcid)
+        await group.queues.reset(group.name, name, vcid, offsets)
+        note(context, f"set offsets in {name} of group", group.name)
+    return api.AlteredShareTopic(
+        topic_name=name, topic_id=_id_of(context, topic), partitions=answers
+    )
+
+
+# -------------------------------------------------------------------------------------- deleting
+
+
+async def delete_offsets(
+    context: RequestContext, request: api.DeleteShareOffsetsRequest
+) -> api.DeleteShareOffsetsResponse:
+    """Delete the queues that a group without members has in the named topics."""
+    access, responses = GroupAccess(context), []
+    try:
+        group = await share_groups.proven(context, request.group_id, access)
+        topics = await _topics(context, [one.topic_name for one in request.topics])
+        async with group.state.lock:
+            share_groups.check_exists(group, access)
+            _check_empty(group)
+            for name in [one.topic_name for one in request.topics]:
+                error = _error_of(context, name, topics.get(name))
+                if not error and name not in group.stored.topics:
+                    error = Error.UNKNOWN_TOPIC_OR_PARTITION
+                if not error:
+                    await _delete_topic(group, name)
+                    note(context, f"delete offsets in {name} of group", group.name)
+                known = _id_of(context, topics.get(name))
+                responses.append(
+                    api.DeletedShareTopic(topic_name=name, topic_id=known, error_code=error)
+                )
+    except Refused as refused:
+        error = group_error_of(refused)
+        return api.DeleteShareOffsetsResponse(error_code=error, error_message=refused.message)
+    return api.DeleteShareOffsetsResponse(responses=responses)
+
+
+async def delete_group(context: RequestContext, name: str, access: GroupAccess) -> None:
+    """Delete a share group with its queues and settings, after a proof. Raises: Refused."""
+    group = await share_groups.find(context, name)
+    async with group.state.lock:
+        share_groups.check_exists(group, access)
+        if not access.reads_all(*group.as_consumers()):
+            text = "it reads topics that this user may not read"
+            note(context, "delete group", name, refused=text)
+            raise Refused(Error.GROUP_AUTHORIZATION_FAILED, text)
+        _check_empty(group)
+        for topic in list(group.stored.topics):
+            await _delete_topic(group, topic)
+        await group.log.record_shares([DeleteShareGroup(group=name)])
+    note(context, "delete group", name)
+
+
+async def _delete_topic(group: RunningShareGroup, name: str) -> None:
+    try:
+        await group.queues.delete(group.name, name, group.stored.topics[name].vcid)
+    except Refused as refused:
+        # The queues of a deleted topic are gone with it.
+        if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
+            raise
+    await group.set_topic(name, None)

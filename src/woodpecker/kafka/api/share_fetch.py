@@ -1,0 +1,274 @@
+"""Handles ShareFetch and ShareAcknowledge, with which share groups take and finish messages."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from woodpecker.kafka.api.fetch import ANSWER_MAX_BYTES, WAIT_MAX_MS, count_consumer
+from woodpecker.kafka.api.group_access import all_topics
+from woodpecker.kafka.api.login import check
+from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
+from woodpecker.kafka.api.share_groups import queues_for
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import Refused, Topic
+from woodpecker.kafka.share_ports import Queues, SharedPartition
+from woodpecker.kafka.share_session import Key, dispositions_of
+from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
+from woodpecker.kafka.wire import share_fetch_api as api
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Right
+
+PARTITIONS_MAX = 100_000  # in one session
+# Clients repeat a fetch at once if a partition has an error, so such a response is delayed a little.
+ERROR_WAIT_MS = 100
+
+Request = api.ShareFetchRequest | api.ShareAcknowledgeRequest
+
+
+async def fetch(context: RequestContext, request: api.ShareFetchRequest) -> api.ShareFetchResponse:
+    """Apply acknowledgements, and lock messages for the client as soon as there are some."""
+    session = context.session.share_session
+    try:
+        queues = await _begin(context, request)
+    except Refused as refused:
+        error = group_error_of(refused)
+        return api.ShareFetchResponse(error_code=error, error_message=refused.message)
+    answers = {key: api.FetchedSharePartition(partition_index=key[1]) for key, _ in _named(request)}
+    acknowledged = _Acknowledgements(context, request)
+    if request.share_session_epoch == api.CLOSE:
+        session.close()
+    elif not request.is_renew_ack:
+        answers |= await _SharePoll(context, request, queues).run()
+    for key, refusal in (await acknowledged.outcomes()).items():
+        answers[key].acknowledge_error_code = fetch_error_of(refusal)
+        answers[key].acknowledge_error_message = refusal.message
+    topics: dict[bytes, list[api.FetchedSharePartition]] = {}
+    for (topic, _), answer in answers.items():
+        topics.setdefault(topic, []).append(answer)
+    response = api.ShareFetchResponse(
+        acquisition_lock_timeout_ms=_lock_ms(context),
+        responses=[api.FetchedShareTopic(topic_id=k, partitions=v) for k, v in topics.items()],
+    )
+    session.tidy()
+    return response
+
+
+async def acknowledge(
+    context: RequestContext, request: api.ShareAcknowledgeRequest
+) -> api.ShareAcknowledgeResponse:
+    """Apply acknowledgements, and respond when they are durable."""
+    try:
+        await _begin(context, request)
+    except Refused as refused:
+        error = group_error_of(refused)
+        return api.ShareAcknowledgeResponse(error_code=error, error_message=refused.message)
+    acknowledged = _Acknowledgements(context, request)
+    if request.share_session_epoch == api.CLOSE:
+        context.session.share_session.close()
+    refusals = await acknowledged.outcomes()
+    topics: dict[bytes, list[api.AcknowledgedPartition]] = {}
+    for key, _ in _named(request):
+        answer = api.AcknowledgedPartition(partition_index=key[1])
+        if (refusal := refusals.get(key)) is not None:
+            answer.error_code, answer.error_message = fetch_error_of(refusal), refusal.message
+        topics.setdefault(key[0], []).append(answer)
+    return api.ShareAcknowledgeResponse(
+        acquisition_lock_timeout_ms=_lock_ms(context),
+        responses=[api.AcknowledgedTopic(topic_id=k, partitions=v) for k, v in topics.items()],
+    )
+
+
+def _named(request: Request) -> Iterable[tuple[Key, Sequence[api.AcknowledgementBatch]]]:
+    for topic in request.topics:
+        for one in topic.partitions:
+            yield (topic.topic_id, one.partition_index), one.acknowledgement_batches
+
+
+def _lock_ms(context: RequestContext) -> int:
+    attached = context.session.share_session.attached
+    return min([one.lock_ms for one in attached.values()], default=0)
+
+
+async def _begin(context: RequestContext, request: Request) -> Queues:
+    """Check a request, and open or continue its session. Raises: Refused."""
+    group, member, epoch = request.group_id or "", request.member_id, request.share_session_epoch
+    queues, session = await queues_for(context, group), context.session.share_session
+    if not member:
+        raise Refused(Error.INVALID_REQUEST, "the member id is empty")
+    if isinstance(request, api.ShareAcknowledgeRequest):
+        session.advance(group, member, epoch)
+        return queues
+    if epoch != api.OPEN:
+        session.advance(group, member, epoch)
+    elif any(batches for _, batches in _named(request)):
+        raise Refused(Error.INVALID_REQUEST, "a new session has nothing to acknowledge")
+    else:
+        session.open(group, member)
+    if request.share_acquire_mode not in (api.BATCH_OPTIMIZED, api.RECORD_LIMIT):
+        raise Refused(Error.INVALID_REQUEST, f"there is no mode {request.share_acquire_mode}")
+    session.wanted |= {key: None for key, _ in _named(request)}
+    for topic in request.forgotten_topics_data:
+        for index in topic.partitions:
+            session.wanted.pop((topic.topic_id, index), None)
+    if len(session.wanted) > PARTITIONS_MAX:
+        session.close()
+        raise Refused(Error.INVALID_REQUEST, f"a session may have {PARTITIONS_MAX} partitions")
+    return queues
+
+
+class _Acknowledgements:
+    """Applies the acknowledgements of a request at once. Each partition takes all or none."""
+
+    def __init__(self, context: RequestContext, request: Request) -> None:
+        self._refusals: dict[Key, Refused] = {}
+        self._writes: list[tuple[Key, asyncio.Future[Refused | None]]] = []
+        for key, batches in _named(request):
+            if not batches:
+                continue
+            try:
+                dispositions = dispositions_of(batches, may_renew=request.is_renew_ack)
+                partition = context.session.share_session.attached.get(key)
+                if partition is None:
+                    text = "this session holds no messages of the partition"
+                    raise Refused(Error.INVALID_RECORD_STATE, text)
+                check(context, Right.READ, partition.topic)
+                self._writes.append((key, partition.settle(dispositions)))
+            except Refused as refused:
+                self._refusals[key] = refused
+
+    async def outcomes(self) -> dict[Key, Refused]:
+        """Wait until they are durable, and return why those of some partitions are not."""
+        for key, write in self._writes:
+            if (refused := await write) is not None:
+                self._refusals[key] = refused
+        return self._refusals
+
+
+class _SharePoll:
+    """Takes messages from the partitions of a session until there are enough or time is up."""
+
+    def __init__(
+        self, context: RequestContext, request: api.ShareFetchRequest, queues: Queues
+    ) -> None:
+        self._context = context
+        self._request = request
+        self._queues = queues
+        self._session = context.session.share_session
+        self._answers: dict[Key, api.FetchedSharePartition] = {}
+        self._topics: dict[bytes, Topic | None] = {}
+        self._records_left = request.max_records
+        self._max_bytes = max(min(request.max_bytes, ANSWER_MAX_BYTES), 1)
+        self._size_bytes = 0
+        self._offered: list[SharedPartition] = []
+        self._changed = asyncio.Event()
+
+    async def run(self) -> dict[Key, api.FetchedSharePartition]:
+        """Return the responses for the partitions that have messages or an error."""
+        request, session = self._request, self._session
+        for key in list(session.wanted):
+            await self._attach(key)
+        wait_ms = min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
+        try:
+            with suppress(TimeoutError):
+                partitions = list(self._usable().values())
+                wait_ms = min(wait_ms, ERROR_WAIT_MS) if self._answers else wait_ms
+                async with asyncio.timeout(wait_ms / 1000):
+                    await self._poll(partitions)
+        finally:
+            self._withdraw()
+        # A permission may have been revoked during the wait.
+        for key, partition in self._usable().items():
+            taken = partition.take(whole_batches=request.share_acquire_mode == api.BATCH_OPTIMIZED)
+            if taken is not None:
+                self._answers[key] = api.FetchedSharePartition(
+                    partition_index=key[1], records=taken.records, acquired_records=taken.acquired
+                )
+        return self._answers
+
+    async def _poll(self, partitions: Sequence[SharedPartition]) -> None:
+        min_bytes = max(self._request.min_bytes, 1)
+        while True:
+            self._changed.clear()
+            for partition in partitions:
+                if self._is_full:
+                    break
+                self._offered.append(partition)
+                partition.offer(self._records_left, self._max_bytes - self._size_bytes, self._got)
+            if self._is_full or self._size_bytes >= min_bytes:
+                return
+            await self._changed.wait()
+            if any(partition.ended for partition in partitions):
+                return
+
+    @property
+    def _is_full(self) -> bool:
+        return self._records_left <= 0 or self._size_bytes >= self._max_bytes
+
+    def _got(self, count: int, size_bytes: int) -> None:
+        """Count messages that a partition has locked. The others were offered the same room."""
+        self._records_left -= count
+        self._size_bytes += size_bytes
+        self._withdraw()
+        self._changed.set()
+
+    def _withdraw(self) -> None:
+        while self._offered:
+            self._offered.pop().withdraw()
+
+    def _usable(self) -> dict[Key, SharedPartition]:
+        """Return the wanted partitions that may be read, and give the others their errors."""
+        usable, allowed = {}, set()
+        for key in self._session.wanted:
+            partition = self._session.attached.get(key)
+            if partition is None:
+                continue
+            try:
+                if partition.ended is not None:
+                    raise partition.ended
+                if partition.topic not in allowed:
+                    check(self._context, Right.READ, partition.topic)
+                    count_consumer(self._context, partition.topic)
+                    allowed.add(partition.topic)
+                usable[key] = partition
+            except Refused as refused:
+                self._session.detach(key)
+                self._refuse(key, partition.topic, refused)
+        return usable
+
+    async def _attach(self, key: Key) -> None:
+        if key in self._session.attached:
+            return
+        name, index = "", key[1]
+        try:
+            topic = await self._topic(key[0])
+            name = topic.name
+            check(self._context, Right.READ, name)
+            if not 0 <= index < len(topic.partitions):
+                raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {index}")
+            self._session.attached[key] = await self._queues.attach(
+                self._request.group_id or "", name, index, topic.partitions[index].vcid
+            )
+        except Refused as refused:
+            self._refuse(key, name, refused)
+
+    async def _topic(self, topic_id: bytes) -> Topic:
+        """Return the topic that has this id now, unless it is hidden. Raises: Refused."""
+        context = self._context
+        if topic_id not in self._topics:
+            vcid = vcid_in(context.brokers.cluster_id, topic_id)
+            vcids = [] if vcid == FOREIGN else [vcid]
+            names = await context.topic_names.of_claimed(vcids, all_topics(context))
+            found = [t for t in await context.topics.find(names) if t.partitions[0].vcid == vcid]
+            self._topics[topic_id] = found[0] if found else None
+        if (topic := self._topics[topic_id]) is None:
+            raise Refused(Error.UNKNOWN_TOPIC_ID, "no topic has this id")
+        return topic
+
+    def _refuse(self, key: Key, topic: str, refused: Refused) -> None:
+        error = fetch_error_of(refused)
+        self._context.warn(topic, error, refused.message)
+        self._answers[key] = api.FetchedSharePartition(
+            partition_index=key[1], error_code=error, error_message=refused.message
+        )

@@ -1,0 +1,288 @@
+"""Handles ShareGroupHeartbeat and ShareGroupDescribe, and finds share groups for other handlers."""
+
+from __future__ import annotations
+
+import asyncio
+
+from msgspec import structs
+
+from woodpecker.kafka.api.group_access import GroupAccess, all_topics, may_subscribe
+from woodpecker.kafka.api.login import check_group, note
+from woodpecker.kafka.api.refusals import Rejected, group_error_of
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
+from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
+from woodpecker.kafka.groups.subscriptions import by_topic
+from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase
+from woodpecker.kafka.ports import Refused, is_name
+from woodpecker.kafka.share_coordinator import RunningShareGroup
+from woodpecker.kafka.share_ports import Queues
+from woodpecker.kafka.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
+from woodpecker.kafka.topic_ids import topic_id
+from woodpecker.kafka.wire.consumer_groups_api import (
+    Assignment,
+    NamedAssignment,
+    NamedPartitions,
+    TopicPartitions,
+)
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.share_groups_api import (
+    DescribedShareGroup,
+    DescribedShareMember,
+    ShareDescribeRequest,
+    ShareDescribeResponse,
+    ShareHeartbeatRequest,
+    ShareHeartbeatResponse,
+)
+from woodpecker.streaming.core.features import QUEUES
+from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.share_groups import CreateShareGroup
+
+SUBSCRIBED_MAX_COUNT = 10_000
+ID_MAX_CHARS = 1000
+# A heartbeat waits only this long for a lookup of its topics, and for their queues.
+WAIT_MS = 1_000
+NEEDS_UPGRADE = "share groups need feature level 4: run `woodpecker cluster upgrade`"
+# After these, the group goes on with the queues that it has, and the next heartbeat tries again.
+_PASSING = (
+    Error.LEADER_NOT_AVAILABLE,
+    Error.REQUEST_TIMED_OUT,
+    Error.UNKNOWN_TOPIC_OR_PARTITION,
+)
+
+
+async def queues_for(context: RequestContext, name: str) -> Queues:
+    """Return the port for share groups if the client may use this one. Raises: Refused."""
+    if context.queues is None or await context.feature_level() < QUEUES:
+        raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+    if not 0 < len(name) <= ID_MAX_CHARS:
+        raise Rejected(Error.INVALID_REQUEST, f"a group id has 1 to {ID_MAX_CHARS} characters")
+    check_group(context, name)
+    return context.queues
+
+
+async def find(context: RequestContext, name: str) -> RunningShareGroup:
+    """Return the group, which may not be created yet, if it is coordinated here. Raises: Refused."""
+    queues = await queues_for(context, name)
+    log = context.groups.log_of(name)
+    return RunningShareGroup(name, log, context.share_states.of(log, name), queues, context.runtime)
+
+
+async def proven(context: RequestContext, name: str, access: GroupAccess) -> RunningShareGroup:
+    """Return the group after a proof of ownership. Raises: Refused."""
+    await queues_for(context, name)
+    await access.load()
+    await context.groups.log_of(name).prove()
+    return await find(context, name)
+
+
+async def create(context: RequestContext, group: RunningShareGroup) -> None:
+    """Create the group unless it exists. Raises: Refused: also if it is a consumer group [C94]."""
+    if group.stored.is_created:
+        return
+    await group.log.allow_shares()
+    # Await nothing between this check and the write, or a consumer could join in between.
+    other = context.coordinator.find(group.name)
+    if group.name in other.log.groups or not other.is_idle:
+        await other.log.prove()
+        text = (
+            f"{group.name!r} is a consumer group, so it cannot be a share group: choose another "
+            "group.id, or run `woodpecker group delete`"
+        )
+        raise Rejected(Error.GROUP_ID_NOT_FOUND, text)
+    await group.log.record_shares([CreateShareGroup(group=group.name)])
+
+
+def state_of(group: RunningShareGroup) -> Phase:
+    """Return the group's state by the name that Kafka's tools show."""
+    return Phase.STABLE if group.state.members else Phase.EMPTY
+
+
+# ------------------------------------------------------------------------------------ heartbeats
+
+
+async def heartbeat(
+    context: RequestContext, request: ShareHeartbeatRequest
+) -> ShareHeartbeatResponse:
+    """Let a member join, leave or continue, and tell it its partitions."""
+    try:
+        return await _heartbeat(context, request)
+    except Rejected as rejected:
+        context.warn_of(f"group {request.group_id[:300]!r}", rejected.reason, rejected.message)
+        return ShareHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
+    except Refused as refused:
+        error = group_error_of(refused)
+        return ShareHeartbeatResponse(error_code=error, error_message=refused.message)
+
+
+async def _heartbeat(
+    context: RequestContext, request: ShareHeartbeatRequest
+) -> ShareHeartbeatResponse:
+    """Raises: Refused."""
+    group = await find(context, request.group_id)
+    if problem := _problem(request):
+        raise Rejected(Error.INVALID_REQUEST, problem)
+    group.log.check_ownership()
+    state, key = group.state, request.member_id
+    if key not in state.members:
+        await _check_newcomer(context, group)
+    if request.member_epoch == LEAVE:
+        state.remove(key)
+        return ShareHeartbeatResponse(member_id=key, member_epoch=LEAVE)
+    member = await _updated(context, request, state.members.get(key))
+    await create(context, group)
+    _admit(context, group, member)
+    is_ready = await _open_queues(group, member)
+    assigned = assignment_of(member.topics, group.stored)
+    epoch = next_epoch(member, request.member_epoch, assigned)
+    if key in state.members:
+        state.members[key] = structs.replace(member, epoch=epoch, assigned=assigned)
+    interval_ms = number_of(group.stored.settings, HEARTBEAT_MS)
+    response = ShareHeartbeatResponse(
+        member_id=key,
+        member_epoch=epoch,
+        heartbeat_interval_ms=interval_ms if is_ready else min(interval_ms, WAITING_HEARTBEAT_MS),
+    )
+    if epoch != request.member_epoch or request.subscribed_topic_names is not None:
+        topics = [
+            TopicPartitions(topic_id=topic_id(context.brokers.cluster_id, vcid), partitions=indexes)
+            for vcid, indexes in by_topic(assigned).items()
+        ]
+        response.assignment = Assignment(topic_partitions=topics)
+    return response
+
+
+def _problem(request: ShareHeartbeatRequest) -> str:
+    names, epoch = request.subscribed_topic_names, request.member_epoch
+    problems = {
+        f"a member id has 1 to {ID_MAX_CHARS} characters": not (
+            0 < len(request.member_id) <= ID_MAX_CHARS
+        ),
+        f"{epoch} is not a member epoch": epoch < LEAVE,
+        "a member joins with a subscription": epoch == JOIN and names is None,
+        f"a member may name {SUBSCRIBED_MAX_COUNT} topics": len(names or ()) > SUBSCRIBED_MAX_COUNT,
+    }
+    return next((text for text, is_true in problems.items() if is_true), "")
+
+
+async def _check_newcomer(context: RequestContext, group: RunningShareGroup) -> None:
+    """Keep a client out of a running group that is hidden from it. Raises: Refused."""
+    access = GroupAccess(context)
+    if group.state.members and not access.is_unlimited:
+        await access.load()
+        if access.is_hidden(*group.as_consumers()):
+            text = "its members read only topics that this user may not read: use another group.id"
+            note(context, "use group", group.name, refused=text)
+            raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
+
+
+async def _updated(
+    context: RequestContext, request: ShareHeartbeatRequest, known: GroupMember | None
+) -> GroupMember:
+    """Return the member with its subscription and the topics that it should read now."""
+    named, session = request.subscribed_topic_names, context.session
+    if known is None and named is None:
+        raise Refused(Error.UNKNOWN_MEMBER_ID, "the coordinator does not know this member")
+    member = known or GroupMember(
+        id=request.member_id, client=session.client, host=session.host, rack=request.rack_id or ""
+    )
+    names = member.names if named is None else tuple(sorted(set(filter(is_name, named))))
+    is_new = names != member.names
+    found: list[MatchedTopic] = list(member.topics)
+    try:
+        async with asyncio.timeout(None if is_new else WAIT_MS / 1000):
+            found[:] = await context.topic_matcher.match(
+                names, "", all_topics(context), context.runtime, is_new=is_new
+            )
+    except (Refused, TimeoutError):
+        # A member that has its topics goes on while the store is unreachable.
+        if is_new:
+            raise
+    topics = tuple(topic for topic in found if may_subscribe(context, topic[0], names))
+    return structs.replace(member, names=names, topics=topics)
+
+
+def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMember) -> None:
+    state = group.state
+    if member.id not in state.members and len(state.members) >= MEMBERS_MAX:
+        raise Rejected(Error.GROUP_MAX_SIZE_REACHED, f"a group may have {MEMBERS_MAX} members")
+    if not state.members:
+        # Queues are most likely to have been deleted while nobody was using them.
+        state.openings.clear()
+    state.members[member.id] = member
+    session_ms = number_of(group.stored.settings, SESSION_MS)
+    state.session_ends_ms[member.id] = context.runtime.monotonic_ms() + session_ms
+
+
+async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:
+    """Return whether all the member's partitions have their queue. Raises: Refused."""
+    try:
+        return await group.open_queues(member.topics, WAIT_MS)
+    except Refused as refused:
+        if refused.reason in _PASSING:
+            return False
+        if refused.reason is Error.NOT_LEADER_OR_FOLLOWER:
+            raise
+        group.state.remove(member.id)
+        raise Rejected(Error.INVALID_REQUEST, refused.message) from None
+
+
+# ------------------------------------------------------------------------------------ describing
+
+
+async def describe(context: RequestContext, request: ShareDescribeRequest) -> ShareDescribeResponse:
+    """Describe share groups and their members."""
+    groups, access = [], GroupAccess(context)
+    for name in request.group_ids:
+        try:
+            groups.append(await _described(context, name, access))
+        except Refused as refused:
+            error, text = group_error_of(refused), refused.message
+            groups.append(DescribedShareGroup(group_id=name, error_code=error, error_message=text))
+    return ShareDescribeResponse(groups=groups)
+
+
+def check_exists(group: RunningShareGroup, access: GroupAccess) -> None:
+    """Raise Refused (GROUP_ID_NOT_FOUND) if the group is missing or hidden from the client."""
+    if not group.stored.is_created or access.is_hidden(*group.as_consumers()):
+        raise Refused(Error.GROUP_ID_NOT_FOUND, f"there is no share group {group.name!r}")
+
+
+async def _described(
+    context: RequestContext, name: str, access: GroupAccess
+) -> DescribedShareGroup:
+    """Raises: Refused."""
+    group = await proven(context, name, access)
+    check_exists(group, access)
+    members = group.state.members
+    epoch = max((one.epoch for one in members.values()), default=0)
+    return DescribedShareGroup(
+        group_id=name,
+        group_state=state_of(group),
+        group_epoch=epoch,
+        assignment_epoch=epoch,
+        assignor_name=ASSIGNOR,
+        members=[
+            _member(context, members[one.id]) for one in access.shown_members(*group.as_consumers())
+        ],
+    )
+
+
+def _member(context: RequestContext, member: GroupMember) -> DescribedShareMember:
+    cluster, assigned = context.brokers.cluster_id, by_topic(member.assigned)
+    topics = [
+        NamedPartitions(
+            topic_id=topic_id(cluster, vcid), topic_name=name, partitions=assigned[vcid]
+        )
+        for name, vcid, _ in member.topics
+        if vcid in assigned
+    ]
+    return DescribedShareMember(
+        member_id=member.id,
+        rack_id=member.rack or None,
+        member_epoch=member.epoch,
+        client_id=member.client,
+        client_host=f"/{member.host}",
+        subscribed_topic_names=member.names,
+        assignment=NamedAssignment(topic_partitions=topics),
+    )

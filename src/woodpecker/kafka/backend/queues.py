@@ -1,0 +1,169 @@
+"""Reaches the queues and settings of share groups. Implements ``kafka.share_ports.Queues``."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Container, Mapping
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.kafka.backend.groups import LedGroups
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.refusals import refused, refused_by
+from woodpecker.kafka.backend.shared_partition import QueueWorker
+from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.share_ports import QueueProgress
+from woodpecker.kafka.share_settings import (
+    DELIVERY_LIMIT,
+    EARLIEST,
+    ISOLATION,
+    LOCK_MS,
+    OF_QUEUES,
+    READ_COMMITTED,
+    value_of,
+)
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.queue_requests import (
+    ChangeQueue,
+    CreateQueue,
+    ListQueues,
+    RemoveQueue,
+    ResetQueue,
+)
+from woodpecker.streaming.requests import Channel, Request
+from woodpecker.streaming.share_requests import ConfigureShareGroup, ShareGroupSettings
+
+PARTITIONS_AT_ONCE = 64
+
+Reply = TypeVar("Reply")
+
+
+class ShareQueues:
+    """Sends each request about a topic's queues to the leaders of its partitions, on one event loop."""
+
+    def __init__(self, env: Environment, groups: LedGroups, partitions: LedPartitions) -> None:
+        self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
+        self._topics = ChannelTopics(env)
+        self._groups = groups
+        self._partitions = partitions
+
+    async def configure(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
+        """Change the group's settings, if there are changes, and return them all."""
+        request = ConfigureShareGroup(
+            pchannel=await self._groups.pchannel_of(group),
+            group=group,
+            settings=tuple((name, value) for name, value in changes.items() if value is not None),
+            without=[name for name, value in changes.items() if value is None],
+        )
+        return await self._ask(request)
+
+    async def open(
+        self,
+        group: str,
+        topic: str,
+        vcid: int,
+        starts: Mapping[int, int],
+        settings: Mapping[str, str],
+    ) -> None:
+        """Create the queues that are missing, and apply ``settings`` to all of them."""
+        given = _of_queue(settings)
+        initial = _of_queue({name: value_of(settings, name) for name in OF_QUEUES})
+
+        async def create(channel: Channel, index: int) -> None:
+            place = _place(channel, group)
+            found = await self._ask(CreateQueue(**place, **initial, start=_start(starts[index])))
+            if any(getattr(found, name) != value for name, value in given.items()):
+                await self._ask(ChangeQueue(**place, **given))
+
+        await self._in_partitions(topic, vcid, create, starts)
+
+    async def progress(self, group: str, topic: str, vcid: int) -> Mapping[int, QueueProgress]:
+        """Describe the group's queues in a topic, by the index of their partition."""
+        found = {}
+
+        async def describe(channel: Channel, index: int) -> None:
+            for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:
+                lag = one.waiting + one.running + one.delayed
+                found[index] = QueueProgress(start=one.first, lag=lag)
+
+        await self._in_partitions(topic, vcid, describe)
+        return found
+
+    async def reset(self, group: str, topic: str, vcid: int, offsets: Mapping[int, int]) -> None:
+        """Let queues begin again at an offset, and create those that are missing."""
+        initial = _of_queue({name: value_of({}, name) for name in OF_QUEUES})
+
+        async def reset(channel: Channel, index: int) -> None:
+            place = _place(channel, group)
+            await self._ask(CreateQueue(**place, **initial, offset=offsets[index]))
+            await self._ask(ResetQueue(**place, offset=offsets[index]))
+
+        await self._in_partitions(topic, vcid, reset, offsets)
+
+    async def delete(self, group: str, topic: str, vcid: int) -> None:
+        """Delete the group's queues in a topic."""
+
+        async def remove(channel: Channel, _index: int) -> None:
+            await self._ask(RemoveQueue(**_place(channel, group)))
+
+        await self._in_partitions(topic, vcid, remove)
+
+    async def attach(self, group: str, topic: str, index: int, vcid: int) -> QueueWorker:
+        """Become a worker of the group's queue in a partition that this member leads."""
+        partition = await self._partitions.open(topic, index)
+        if partition.vcid != vcid:
+            raise Refused(Error.UNKNOWN_TOPIC_ID, f"topic {topic!r} was deleted")
+        try:
+            leader = self._partitions.leader_of(topic, index)
+            queue = await leader.queues.open(vcid, group)
+            return QueueWorker(leader, queue, topic, partition.leader_epoch - leader.term)
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+
+    async def _in_partitions(
+        self,
+        topic: str,
+        vcid: int,
+        work: Callable[[Channel, int], Awaitable[None]],
+        indexes: Container[int] | None = None,
+    ) -> None:
+        """Do the work in the partitions that have these indexes, or in all. Raises: Refused."""
+        channels = await self._topics.channels(topic)
+        if not channels or channels[0].vcid != vcid:
+            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"topic {topic!r} was deleted")
+        chosen = [index for index in range(len(channels)) if indexes is None or index in indexes]
+        await in_waves(lambda index: work(channels[index], index), chosen, PARTITIONS_AT_ONCE)
+
+    async def _ask(self, request: Request[Reply]) -> Reply:
+        pchannel = request.pchannel  # type: ignore[attr-defined]  # all of these have one
+        try:
+            return await ask_owner(self._env, pchannel, request, "manage a share group")
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+
+
+def _place(channel: Channel, group: str) -> dict[str, Any]:
+    return {"pchannel": channel.pchannel, "vcid": channel.vcid, "name": group}
+
+
+def _of_queue(settings: Mapping[str, str]) -> dict[str, Any]:
+    """Translate a group's settings into those of a queue."""
+    lock, limit, isolation = map(settings.get, (LOCK_MS, DELIVERY_LIMIT, ISOLATION))
+    values = {
+        "ack_wait_ms": None if lock is None else int(lock),
+        "max_deliveries": None if limit is None else int(limit),
+        "is_committed": None if isolation is None else isolation == READ_COMMITTED,
+    }
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _start(start: int) -> Start:
+    if start >= 0:
+        return Start(form=StartForm.TIME, value=start * 1000)
+    return Start(form=StartForm.EARLIEST if start == EARLIEST else StartForm.LATEST)

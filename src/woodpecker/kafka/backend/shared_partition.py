@@ -1,0 +1,147 @@
+"""Makes a share session a worker of a queue. Implements ``share_ports.SharedPartition``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
+
+from woodpecker.codec.kafka_records import head_with
+from woodpecker.kafka.backend.native import batch_of
+from woodpecker.kafka.backend.refusals import refused
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.share_ports import Taken
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
+from woodpecker.kafka.wire.tables import Part
+from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.spans import Range, merged
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.chunks import Handout
+from woodpecker.streaming.node.queues.queue import Queue
+
+INT16_MAX = 0x7FFF
+REJECTED = "rejected by a member of the share group"
+
+
+def _ignore(_count: int, _size_bytes: int) -> None:
+    pass
+
+
+class QueueWorker:
+    """Collects the messages that a queue locks for one session, as Kafka's record batches.
+
+    Args:
+        epoch_base: Is added to a term to give a leader epoch.
+    """
+
+    def __init__(self, leader: PchannelLeader, queue: Queue, topic: str, epoch_base: int) -> None:
+        self.topic = topic
+        self.ended: Refused | None = None
+        self._leader = leader
+        self._queue = queue
+        self._epoch_base = epoch_base
+        self._handouts: list[Handout] = []
+        self._on_change: Callable[[int, int], None] = _ignore
+        self._worker = queue.attach(self._on_messages, self._on_end, is_kafka=True)
+
+    @property
+    def lock_ms(self) -> int:
+        """How long a message stays locked."""
+        return self._queue.settings.ack_wait_ms
+
+    @property
+    def held(self) -> int:
+        """The number of messages that the client has locked."""
+        return self._worker.held
+
+    def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
+        """Lock up to so many messages, now or when they come."""
+        self._on_change = on_change
+        if self.ended is None:
+            self._worker.set_credit(count, size_bytes)
+
+    def withdraw(self) -> None:
+        """Lock no more messages."""
+        self._on_change = _ignore
+        if self.ended is None:
+            self._worker.set_credit(0)
+
+    def take(self, *, whole_batches: bool) -> Taken | None:
+        """Return the messages that were locked since the last call, if there are any."""
+        if not self._handouts:
+            self._leader.check_ownership_if_stale()
+            return None
+        last = self._handouts[-1]
+        if whole_batches and last.chunk.record_batch is not None and last.deliveries == 1:
+            # The whole batch is sent in any case.
+            self._worker.set_credit(last.chunk.end - last.end)
+            self._worker.set_credit(0)
+        # A lock may have expired while the fetch was waiting, and the message may have come again.
+        handouts = [one for one in self._handouts if self._worker.holds([(one.first, one.end)])]
+        handouts.sort(key=lambda one: (one.first, -one.deliveries))
+        self._handouts = []
+        acquired: list[AcquiredRecords] = []
+        records: list[Part] = []
+        sent_end = 0
+        for one in handouts:
+            if acquired and one.first <= acquired[-1].last_offset:
+                continue
+            count = min(one.deliveries, INT16_MAX)
+            acquired.append(
+                AcquiredRecords(
+                    first_offset=one.first, last_offset=one.end - 1, delivery_count=count
+                )
+            )
+            if one.first >= sent_end:
+                records += self._records_of(one)
+                sent_end = one.end if one.chunk.record_batch is None else one.chunk.end
+        return Taken(records=records, acquired=acquired)
+
+    def settle(
+        self, dispositions: Mapping[Disposition, Sequence[Range]]
+    ) -> asyncio.Future[Refused | None]:
+        """Apply all acknowledgements or none, and return their outcome. Raises: Refused."""
+        if self.ended is not None:
+            raise self.ended
+        if not self._worker.holds(merged(chain.from_iterable(dispositions.values()))):
+            text = "some of these messages are not locked for this member, or no longer"
+            raise Refused(Error.INVALID_RECORD_STATE, text)
+        try:
+            for disposition, ranges in dispositions.items():
+                self._worker.settle(disposition, ranges, reason=REJECTED)
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+        outcome: asyncio.Future[Refused | None] = asyncio.get_running_loop().create_future()
+
+        def answer(refusal: refusals.Refusal | None) -> None:
+            if not outcome.done():
+                outcome.set_result(None if refusal is None else refused(refusal))
+
+        self._queue.when_durable(answer)
+        return outcome
+
+    def close(self) -> None:
+        """Return all messages that the client holds."""
+        self.ended = self.ended or Refused(Error.SHARE_SESSION_NOT_FOUND, "the session has ended")
+        self._handouts.clear()
+        self._worker.detach()
+
+    def _on_messages(self, handouts: Sequence[Handout]) -> None:
+        self._handouts += handouts
+        count = sum([one.end - one.first for one in handouts])
+        self._on_change(count, max(sum([one.cost_bytes for one in handouts]), 1))
+
+    def _on_end(self, refusal: refusals.Refusal) -> None:
+        self.ended = refused(refusal)
+        self._on_change(0, 0)
+
+    def _records_of(self, handout: Handout) -> Sequence[Part]:
+        chunk = handout.chunk
+        epoch = self._epoch_base + chunk.term
+        if chunk.record_batch is not None:
+            head = head_with(chunk.offset, epoch, chunk.record_batch)
+            return head, memoryview(chunk.record_batch)[len(head) :]
+        out = handout.outgoing()
+        return (batch_of(out.messages, offset=handout.first, ticks=out.ticks, leader_epoch=epoch),)

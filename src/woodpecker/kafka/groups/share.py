@@ -1,0 +1,57 @@
+"""The rules for the members of a share group (KIP-932). Pure.
+
+Every member gets all partitions of its topics, so members do not affect each other and need no
+fencing. They are therefore kept only in memory. A new coordinator admits each member with its next
+heartbeat, in which clients repeat their subscription after any error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from woodpecker.kafka.groups.consumer import JOIN, Consumers
+from woodpecker.kafka.groups.subscriptions import as_classic
+from woodpecker.kafka.groups.values import Group
+from woodpecker.kafka.share_settings import EARLIEST
+from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic, Partition
+from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups import Group as StoredGroup
+from woodpecker.streaming.core.share_groups import ShareGroup
+
+SHARE = "share"  # the type and the protocol type of such a group
+ASSIGNOR = "simple"  # Kafka's name for its only assignor
+EPOCH_MAX = 0x7FFFFFFF
+
+
+def assignment_of(topics: Iterable[MatchedTopic], group: ShareGroup) -> tuple[Partition, ...]:
+    """Return those partitions of a member's topics that have their queue [C93]."""
+    return tuple(
+        (vcid, index)
+        for name, vcid, _ in topics
+        if (stored := group.topics.get(name)) is not None and stored.vcid == vcid
+        for index in range(stored.partitions)
+    )
+
+
+def next_epoch(known: GroupMember, epoch: int, assigned: tuple[Partition, ...]) -> int:
+    """Return the epoch for a member that has sent ``epoch``. It changes with the assignment."""
+    is_unchanged = JOIN != epoch == known.epoch and assigned == known.assigned
+    return epoch if is_unchanged else max(epoch, known.epoch) % EPOCH_MAX + 1
+
+
+def starts_of(ready: int, partitions: int, start: int) -> dict[int, int]:
+    """Return where a missing queue begins in each partition, if ``ready`` had theirs before.
+
+    Partitions that were added since then are read from their beginning, because producers may have
+    used them before the group learned of them [C93].
+    """
+    return {index: EARLIEST if 0 < ready <= index else start for index in range(partitions)}
+
+
+def as_consumers(
+    members: Mapping[str, GroupMember], vcids: Iterable[int]
+) -> tuple[Group, StoredGroup]:
+    """Show a share group as a consumer group, so that the same permissions apply to both."""
+    target = {key: one.assigned for key, one in members.items()}
+    offsets = tuple((vcid, Committed(offset=0)) for vcid in vcids)
+    return as_classic(Consumers(members=members, target=target)), StoredGroup(offsets=offsets)

@@ -1,0 +1,173 @@
+"""The coordinator of share groups, which keeps their members and creates their queues."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary
+
+from woodpecker.kafka.groups.share import as_consumers, starts_of
+from woodpecker.kafka.groups.values import Group
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.share_ports import Queues, ShareLog
+from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.groups import Group as StoredGroup
+from woodpecker.streaming.core.share_groups import SetSharedTopic, SharedTopic, ShareGroup
+
+# Somebody may delete a queue natively, so the coordinator opens the queues again now and then.
+REOPEN_MS = 60_000
+SWEEP_COUNT = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Opening:
+    task: asyncio.Task[Refused | None]
+    started_ms: float
+
+
+class ShareState:
+    """Holds what a coordinator knows of one share group beyond its stored row.
+
+    Attributes:
+        lock: Is held while the group's queues are created, reset or deleted.
+    """
+
+    def __init__(self) -> None:
+        self.lock = asyncio.Lock()
+        self.members: dict[str, GroupMember] = {}
+        self.session_ends_ms: dict[str, float] = {}
+        self.openings: dict[str, _Opening] = {}
+
+    def expire(self, now_ms: float) -> None:
+        """Remove the members that have stopped sending heartbeats."""
+        for key in [key for key, due_ms in self.session_ends_ms.items() if due_ms <= now_ms]:
+            self.remove(key)
+
+    def remove(self, member: str) -> None:
+        """Remove a member, if it is there."""
+        self.members.pop(member, None)
+        self.session_ends_ms.pop(member, None)
+
+
+class ShareStates:
+    """Keeps the state of each share group for as long as this member leads its log."""
+
+    def __init__(self) -> None:
+        self._by_log: WeakKeyDictionary[ShareLog, dict[str, ShareState]] = WeakKeyDictionary()
+
+    def of(self, log: ShareLog, name: str) -> ShareState:
+        """Return the group's state, which is empty at first."""
+        states = self._by_log.setdefault(log, {})
+        if name not in states:
+            # Names that were only looked up, or whose group was deleted, must not use memory.
+            if len(states) >= 2 * len(log.share_groups) + SWEEP_COUNT:
+                for key in states.keys() - log.share_groups.keys():
+                    if not states[key].lock.locked():
+                        del states[key]
+            states[name] = ShareState()
+        return states[name]
+
+
+class RunningShareGroup:
+    """Lets one request work on a share group that this member coordinates."""
+
+    def __init__(
+        self, name: str, log: ShareLog, state: ShareState, queues: Queues, runtime: Runtime
+    ) -> None:
+        self.name = name
+        self.log = log
+        self.state = state
+        self.queues = queues
+        self._runtime = runtime
+        state.expire(runtime.monotonic_ms())
+
+    @property
+    def stored(self) -> ShareGroup:
+        """The group's row as written so far."""
+        return self.log.share_groups.get(self.name) or ShareGroup()
+
+    def as_consumers(self) -> tuple[Group, StoredGroup]:
+        """Return the group in the form in which ``GroupAccess`` judges it."""
+        return as_consumers(self.state.members, [one.vcid for one in self.stored.topics.values()])
+
+    async def open_queues(self, topics: Sequence[MatchedTopic], wait_ms: float) -> bool:
+        """Bring the queues of these topics up to date, and return whether that was done in time.
+
+        The work continues in the background otherwise.
+
+        Raises:
+            Refused: The last attempt has failed. The next call tries again.
+        """
+        tasks = {topic[0]: self._opening(topic).task for topic in topics}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_ms / 1000):
+                for task in tasks.values():
+                    await asyncio.shield(task)
+        for name, task in tasks.items():
+            if task.done() and (refused := task.result()) is not None:
+                self.state.openings.pop(name, None)
+                raise Refused(refused.reason, refused.message)
+        return all(task.done() for task in tasks.values())
+
+    async def note_topic(self, name: str, vcid: int) -> SharedTopic:
+        """Record a topic before its first queue is created, so that deleting the group finds it."""
+        known = self.stored.topics.get(name)
+        if known is None or known.vcid != vcid:
+            known = SharedTopic(vcid=vcid)
+            await self.set_topic(name, known)
+        return known
+
+    async def set_topic(self, name: str, topic: SharedTopic | None) -> None:
+        """Store or remove a topic of the group. Raises: Refused."""
+        await self.log.allow_shares()
+        await self.log.record_shares([SetSharedTopic(group=self.name, name=name, topic=topic)])
+
+    def _opening(self, topic: MatchedTopic) -> _Opening:
+        name, vcid, partitions = topic
+        known, now_ms = self.state.openings.get(name), self._runtime.monotonic_ms()
+        if known is not None and (not known.task.done() or known.task.result() is not None):
+            return known
+        stored = self.stored.topics.get(name)
+        is_current = (
+            stored is not None
+            and (stored.vcid, stored.applied) == (vcid, _of_queues(self.stored.settings))
+            and stored.partitions >= partitions
+        )
+        if known is None or not is_current or now_ms >= known.started_ms + REOPEN_MS:
+            task = self._runtime.spawn(self._try_to_open(topic), f"queues of group {self.name}")
+            known = self.state.openings[name] = _Opening(task, now_ms)
+        return known
+
+    async def _try_to_open(self, topic: MatchedTopic) -> Refused | None:
+        """Return a refusal instead of raising it, because nobody may be waiting any more."""
+        try:
+            async with self.state.lock:
+                if self.stored.is_created:
+                    await self._open(*topic)
+        except Refused as refused:
+            return refused
+        return None
+
+    async def _open(self, name: str, vcid: int, partitions: int) -> None:
+        newer = self.stored.topics.get(name)
+        if newer is not None and newer.vcid > vcid:
+            return  # the topic was recreated, and this member's lookup is older than that
+        before, settings = await self.note_topic(name, vcid), self.stored.settings
+        partitions = max(partitions, before.partitions)
+        start = start_of(settings, self._runtime.now_us() // 1000)
+        starts = starts_of(before.partitions, partitions, start)
+        # A setting that the group never had is left alone, because native workers may have set it.
+        applied = _of_queues(settings)
+        changes = {key: value_of(settings, key) for key in {**before.applied, **applied}}
+        await self.queues.open(self.name, name, vcid, starts, changes)
+        after = SharedTopic(vcid=vcid, partitions=partitions, applied=applied)
+        if after != before:
+            await self.set_topic(name, after)
+
+
+def _of_queues(settings: Mapping[str, str]) -> dict[str, str]:
+    return {name: settings[name] for name in OF_QUEUES if name in settings}

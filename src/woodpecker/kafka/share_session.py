@@ -1,0 +1,95 @@
+"""The share session of one connection, and the acknowledgements in its requests."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+
+from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.share_ports import SharedPartition
+from woodpecker.kafka.wire import share_fetch_api as api
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.spans import Range
+
+EPOCH_MAX = 0x7FFFFFFF
+# A gap is an offset for which the client found no record, so it is finished too.
+_DISPOSITIONS = {
+    api.GAP: Disposition.ACK,
+    api.ACCEPT: Disposition.ACK,
+    api.RELEASE: Disposition.NACK,
+    api.REJECT: Disposition.REJECT,
+    api.RENEW: Disposition.EXTEND,
+}
+
+Key = tuple[bytes, int]  # a topic's id, and the index of a partition
+
+
+class ShareSession:
+    """Remembers the partitions from which a group member fetches, and holds its locks.
+
+    Attributes:
+        wanted: The partitions to fetch from, in the order in which the next fetch tries them.
+        attached: Also has those that are no longer wanted, for as long as the client holds locks.
+    """
+
+    def __init__(self) -> None:
+        self.wanted: dict[Key, None] = {}
+        self.attached: dict[Key, SharedPartition] = {}
+        self._owner: tuple[str, str] | None = None
+        self._epoch = api.OPEN
+
+    def open(self, group: str, member: str) -> None:
+        """Begin a session in place of the current one."""
+        self.close()
+        self._owner, self._epoch = (group, member), api.OPEN + 1
+
+    def advance(self, group: str, member: str, epoch: int) -> None:
+        """Count a request that continues or ends the session. Raises: Refused."""
+        if epoch != api.OPEN and self._owner != (group, member):
+            raise Refused(Error.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
+        if epoch == api.OPEN or epoch not in (self._epoch, api.CLOSE):
+            text = f"the session's next epoch is {self._epoch}, not {epoch}"
+            raise Refused(Error.INVALID_SHARE_SESSION_EPOCH, text)
+        self._epoch = self._epoch % EPOCH_MAX + 1
+
+    def detach(self, key: Key) -> None:
+        """Return the messages that the client holds in a partition."""
+        if (partition := self.attached.pop(key, None)) is not None:
+            partition.close()
+
+    def tidy(self) -> None:
+        """Detach from the partitions that are no longer needed, and let another one go first."""
+        for key in [key for key in self.attached if key not in self.wanted]:
+            if not self.attached[key].held:
+                self.detach(key)
+        if self.wanted:
+            first = next(iter(self.wanted))
+            self.wanted[first] = self.wanted.pop(first)
+
+    def close(self) -> None:
+        """End the session, if there is one, and return all messages that the client holds."""
+        for key in list(self.attached):
+            self.detach(key)
+        self.wanted.clear()
+        self._owner = None
+
+
+def dispositions_of(
+    batches: Sequence[api.AcknowledgementBatch], *, may_renew: bool
+) -> dict[Disposition, list[Range]]:
+    """Return the ranges of offsets for each kind of acknowledgement. Raises: Refused."""
+    found: dict[Disposition, list[Range]] = {}
+    reached = 0
+    for batch in batches:
+        first, end, types = batch.first_offset, batch.last_offset + 1, batch.acknowledge_types
+        if not reached <= first < end or len(types) not in (1, end - first):
+            text = "acknowledgements must ascend, with one type for a batch or for each offset"
+            raise Refused(Error.INVALID_REQUEST, text)
+        for kind, run in groupby(types):
+            if kind not in _DISPOSITIONS or (kind == api.RENEW and not may_renew):
+                raise Refused(Error.INVALID_REQUEST, f"this request has no acknowledge type {kind}")
+            reached = end if len(types) == 1 else first + len(list(run))
+            found.setdefault(_DISPOSITIONS[kind], []).append((first, reached))
+            first = reached
+    return found
