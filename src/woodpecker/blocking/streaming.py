@@ -15,7 +15,7 @@ from __future__ import annotations
 import functools
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
@@ -24,14 +24,18 @@ from typing import Any, Concatenate, Literal, ParamSpec, Self, overload
 from woodpecker import blocking
 from woodpecker.app import streaming
 from woodpecker.blocking.arrow import mirror_stream
-from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
+from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
+from woodpecker.blocking.subscriptions import (
+    SharedSubscription,
+    Subscription,
+    blocking_subscription,
+)
 from woodpecker.errors import Closed
 from woodpecker.runtime.portal import Portal
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
 from woodpecker.streaming.client import client as client_module
 from woodpecker.streaming.client import producer as producer_module
-from woodpecker.streaming.client import subscriptions as subscription_module
 from woodpecker.streaming.client import transactions as transaction_module
 from woodpecker.streaming.client.messages import (
     Message,
@@ -47,6 +51,7 @@ from woodpecker.streaming.core.values import ANYTHING, Position, Where
 __all__ = [
     "Channel",
     "Producer",
+    "SharedSubscription",
     "Standalone",
     "StreamingClient",
     "Subscription",
@@ -328,11 +333,72 @@ class Channel(Shown):
         inner = self._inner.consume_batches(start, end=end, where=where, credit_bytes=credit_bytes)
         return Walk(inner, self._portal)
 
+    @overload
     def subscribe(
-        self, cursor: str, *, start: StartInput = "earliest", where: Where | None = None
-    ) -> Subscription:
-        """Consume under a durable cursor, for ``with``; see ``woodpecker.streaming.Channel.subscribe``."""
-        return Subscription(self._inner.subscribe(cursor, start=start, where=where), self._portal)
+        self,
+        cursor: str,
+        *,
+        shared: Literal[False] = False,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+    ) -> Subscription: ...
+
+    @overload
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: Literal[True],
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> SharedSubscription: ...
+
+    @overload
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: bool,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> Subscription | SharedSubscription: ...
+
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: bool = False,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> Subscription | SharedSubscription:
+        """Consume under a name, for ``with``; see ``woodpecker.streaming.Channel.subscribe``."""
+        inner = self._inner.subscribe(
+            cursor,
+            shared=shared,
+            start=start,
+            where=where,
+            ack_wait_s=ack_wait_s,
+            max_deliveries=max_deliveries,
+            dead_letters=dead_letters,
+            ordered=ordered,
+            prefetch=prefetch,
+        )
+        return blocking_subscription(inner, self._portal)
 
     to_arrow = mirror_stream(channel_module.Channel.to_arrow)
     subscriptions = mirror(channel_module.Channel.subscriptions)
@@ -425,59 +491,3 @@ class Transaction(Shown):
         trace: TracebackType | None,
     ) -> None:
         self._portal.let_go(lambda: self._inner.__aexit__(kind, error, trace))
-
-
-class Subscription(Shown, Handle, Iterator[Message]):
-    """Consuming under a durable cursor, see ``woodpecker.streaming.Subscription``.
-
-    One thread iterates, any number acknowledge. After a ``KeyboardInterrupt`` it may be gone on with.
-    """
-
-    def __init__(self, inner: subscription_module.Subscription, portal: Portal) -> None:
-        self._inner = inner
-        self._portal = portal
-
-    def open(self) -> Self:
-        """Take the cursor over; called by ``with``. Idempotent."""
-        self._portal.call(self._inner.open())
-        return self
-
-    def __enter__(self) -> Self:
-        return self.open()
-
-    def __next__(self) -> Message:
-        try:
-            return self._portal.call(next_of(self._inner))
-        except Over:
-            raise StopIteration from None
-
-    @property
-    def name(self) -> str:
-        """Of the cursor."""
-        return self._inner.name
-
-    @property
-    def position(self) -> Position:
-        """All below it is acknowledged; the next attach begins there."""
-
-        async def look() -> Position:
-            return self._inner.position
-
-        return self._portal.call(look())
-
-    @property
-    def lag(self) -> int:
-        """Entries of the log between ``position`` and the newest end known."""
-
-        async def look() -> int:
-            return self._inner.lag
-
-        return self._portal.call(look())
-
-    ack = mirror(subscription_module.Subscription.ack)
-    ack_through = mirror(subscription_module.Subscription.ack_through)
-    wait_until = mirror(subscription_module.Subscription.wait_until)
-
-    def close(self) -> None:
-        """Store what was acknowledged, and let go. Idempotent."""
-        self._portal.let_go(self._inner.close)

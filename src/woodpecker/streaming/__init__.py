@@ -18,10 +18,12 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.producer import Producer
     from woodpecker.streaming.client.queue_state import QueueState
+    from woodpecker.streaming.client.shared import SharedSubscription
     from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
     from woodpecker.streaming.client.transactions import Transaction
     from woodpecker.streaming.client.trimming import ChannelTrim
+    from woodpecker.streaming.client.worker import SharedMessage
     from woodpecker.streaming.core.values import Position, Where
     from woodpecker.streaming.standalone import Standalone
 
@@ -36,6 +38,8 @@ __all__ = [
     "Position",
     "Producer",
     "QueueState",
+    "SharedMessage",
+    "SharedSubscription",
     "Standalone",
     "StreamingClient",
     "Subscription",
@@ -58,6 +62,8 @@ _HOMES = {
     "Position": "woodpecker.streaming.core.values",
     "Producer": "woodpecker.streaming.client.producer",
     "QueueState": "woodpecker.streaming.client.queue_state",
+    "SharedMessage": "woodpecker.streaming.client.worker",
+    "SharedSubscription": "woodpecker.streaming.client.shared",
     "Standalone": "woodpecker.streaming.standalone",
     "StreamingClient": "woodpecker.streaming.client.client",
     "Subscription": "woodpecker.streaming.client.subscriptions",

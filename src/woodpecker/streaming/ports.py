@@ -93,6 +93,9 @@ class HandlerServer(Protocol):
     async def consume(self, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
         """Serve one Consume stream until it ends."""
 
+    async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
+        """Serve one Work stream until it ends."""
+
     async def handle(self, request: Request[Reply]) -> Reply:
         """Unary requests of the HandlerService."""
 

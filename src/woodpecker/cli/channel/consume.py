@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -54,6 +54,43 @@ class Ack(StrEnum):
 
     AUTO = "auto"
     NONE = "none"
+
+
+class Order(StrEnum):
+    """What a shared subscription keeps in order."""
+
+    KEY = "key"
+
+
+def _of_shared(metavar: str, text: str) -> Any:  # noqa: ANN401  as typer declares it
+    return typer.Option(metavar=metavar, help=f"with --shared: {text}")
+
+
+FirstStart = Annotated[
+    str | None,
+    typer.Option(
+        "--from", metavar="X", help=f"for a new subscription: {STARTS} (default: earliest)"
+    ),
+]
+AckMode = Annotated[
+    Ack,
+    typer.Option(help="auto: acknowledge each message once it is printed; none: all come again"),
+]
+Most = Annotated[
+    int | None, typer.Option("--limit", "--max", min=1, metavar="N", help="end after N messages")
+]
+Shared = Annotated[
+    bool, typer.Option("--shared", help="share the messages with other workers of this name")
+]
+AckWait = Annotated[
+    float | None, _of_shared("S", "deliver a message again after S seconds (at first: 30)")
+]
+MaxDeliveries = Annotated[
+    int | None, _of_shared("N", "give a message up after N deliveries (at first: 0, no limit)")
+]
+DeadLetters = Annotated[str | None, _of_shared("CHANNEL", "send the messages given up there")]
+Ordered = Annotated[Order | None, _of_shared("key", "deliver a key's messages one after another")]
+Prefetch = Annotated[int | None, _of_shared("N", "fetch N messages ahead (default: by speed)")]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -124,33 +161,27 @@ def subscribe(
     ctx: typer.Context,
     name: ChannelName,
     cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")],
-    start: Annotated[
-        str | None,
-        typer.Option(
-            "--from", metavar="X", help=f"for a new subscription: {STARTS} (default: earliest)"
-        ),
-    ] = None,
-    ack: Annotated[
-        Ack,
-        typer.Option(
-            help="auto: acknowledge each message once it is printed; none: all come again"
-        ),
-    ] = Ack.AUTO,
-    limit: Annotated[
-        int | None,
-        typer.Option("--limit", "--max", min=1, metavar="N", help="end after N messages"),
-    ] = None,
+    start: FirstStart = None,
+    ack: AckMode = Ack.AUTO,
+    limit: Most = None,
     type_: Type = None,
     key: Key = None,
     properties: Property = None,
     shape: Form = Shape.LINES,
     template: Template = None,
+    shared: Shared = False,
+    ack_wait_s: AckWait = None,
+    max_deliveries: MaxDeliveries = None,
+    dead_letters: DeadLetters = None,
+    ordered: Ordered = None,
+    prefetch: Prefetch = None,
 ) -> None:
     """Print the messages of a subscription. The next run continues behind what was acknowledged.
 
     --from is where a new subscription begins. Its filter cannot change.
     """
     from woodpecker.cli.channel.message_output import Request, copy_subscribed
+    from woodpecker.streaming.client.shared_opening import SharedOptions
 
     session: Session = ctx.obj
     request = Request(
@@ -166,8 +197,25 @@ def subscribe(
         template=template,
     )
 
+    options = SharedOptions(
+        ack_wait_s=ack_wait_s,
+        max_deliveries=max_deliveries,
+        dead_letters=dead_letters,
+        ordered=None if ordered is None else "key",
+        prefetch=prefetch,
+    )
+    if not shared and (given := options.given):
+        raise InvalidRequest(f"--{given[0].replace('_', '-')} needs --shared")
+
     async def work(client: StreamingClient) -> None:
         acknowledge = ack is Ack.AUTO
-        await copy_subscribed(client, request, cursor, sys.stdout.buffer, acknowledge=acknowledge)
+        await copy_subscribed(
+            client,
+            request,
+            cursor,
+            sys.stdout.buffer,
+            acknowledge=acknowledge,
+            shared=options if shared else None,
+        )
 
     with_streaming(session, work)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from woodpecker.app.positions import Place, end_of, start_of
 from woodpecker.cli.channel.records import line_of
@@ -25,6 +25,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.partitioned import PartitionedBatches
 from woodpecker.streaming.client.places import parse_stop
+from woodpecker.streaming.client.shared_opening import SharedOptions
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 PATIENCE_MS = 2_000.0
@@ -210,7 +211,13 @@ async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> 
 
 
 async def copy_subscribed(
-    client: StreamingClient, request: Request, cursor: str, out: BinaryIO, *, acknowledge: bool
+    client: StreamingClient,
+    request: Request,
+    cursor: str,
+    out: BinaryIO,
+    *,
+    acknowledge: bool,
+    shared: SharedOptions | None = None,
 ) -> None:
     """Write messages to ``out`` under a cursor; each is acknowledged when it is written."""
     channel = await client.open_channel(request.name)
@@ -220,7 +227,11 @@ async def copy_subscribed(
             f"--from has no effect: subscription {cursor} exists and continues from its position; "
             "`woodpecker subscription reset` moves it"
         )
-    subscription = channel.subscribe(cursor, start=start, where=request.where)
+    options = {} if shared is None else asdict(shared)
+    # The type of its messages depends on ``shared``, and each kind acknowledges its own.
+    subscription: Any = channel.subscribe(
+        cursor, shared=shared is not None, start=start, where=request.where, **options
+    )
     count = 0
     async with _explaining_a_wait(client.environment.runtime, channel), subscription as messages:
         async for message in messages:

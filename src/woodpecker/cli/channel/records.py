@@ -19,10 +19,11 @@ import msgspec
 from woodpecker.cli.common.documents import decode, text_pairs
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message, TickSignal
+from woodpecker.streaming.client.worker import SharedMessage
 
 _KEYS = {
     "partition", "offset", "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
-    "properties_base64", "payload", "payload_base64",
+    "properties_base64", "payload", "payload_base64", "delivery_count",
 }  # fmt: skip
 _decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
@@ -38,6 +39,8 @@ def as_object(message: Message | TickSignal, partition: int = 0) -> dict[str, An
         position = message.position
         found |= {"offset": message.offset, "seq": position.seq, "index": position.index}
     found["tick"] = message.tick
+    if isinstance(message, SharedMessage):
+        found["delivery_count"] = message.delivery_count
     if message.type is not None:
         found["type"] = message.type
     if message.key is not None:

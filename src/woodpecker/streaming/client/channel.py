@@ -9,12 +9,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
-from woodpecker.errors import Closed, InvalidRequest
+from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
-from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.lanes import Lanes
 from woodpecker.streaming.client.messages import Message, Tick, TickSignal, as_where
 from woodpecker.streaming.client.partitioned import (
     PartitionedBatches,
@@ -31,10 +31,11 @@ from woodpecker.streaming.client.places import (
     parse_stop,
 )
 from woodpecker.streaming.client.policy import Compaction, compaction_of
-from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.producer import Producer
 from woodpecker.streaming.client.queue_admin import describe_queue
 from woodpecker.streaming.client.queue_state import QueueState
+from woodpecker.streaming.client.shared import SharedSubscription
+from woodpecker.streaming.client.shared_opening import SharedOptions
 from woodpecker.streaming.client.subscription_admin import (
     Lag,
     SubscriptionAdmin,
@@ -51,42 +52,6 @@ from woodpecker.streaming.requests import GetReadPoint
 if TYPE_CHECKING:
     from woodpecker.arrow.payloads import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
-
-
-class Lanes:
-    """The streams of one client, by pchannel."""
-
-    def __init__(self, env: Environment) -> None:
-        self.is_closed = False
-        self._env = env
-        self._produce: dict[str, ProduceLane] = {}
-        self._consume: dict[str, ConsumeLane] = {}
-
-    def produce(self, pchannel: str) -> ProduceLane:
-        """Where producers of a pchannel send. Raises: Closed."""
-        self._check()
-        if pchannel not in self._produce:
-            self._produce[pchannel] = ProduceLane(self._env, pchannel)
-        return self._produce[pchannel]
-
-    def consume(self, pchannel: str) -> ConsumeLane:
-        """Where consumers of a pchannel receive. Raises: Closed."""
-        self._check()
-        if pchannel not in self._consume:
-            self._consume[pchannel] = ConsumeLane(self._env, pchannel)
-        return self._consume[pchannel]
-
-    async def close(self) -> None:
-        """End all of them."""
-        self.is_closed = True
-        for producing in self._produce.values():
-            await producing.close()
-        for consuming in self._consume.values():
-            await consuming.close()
-
-    def _check(self) -> None:
-        if self.is_closed:
-            raise Closed("this client is closed; connect again")
 
 
 class Channel:
@@ -277,17 +242,95 @@ class Channel:
         source = arrow_source.ChannelSource(self._env.runtime, self.name, parts)
         return stream.ArrowStream(source, form)
 
+    @overload
     def subscribe(
-        self, cursor: str, *, start: StartInput = "earliest", where: Where | None = None
-    ) -> Subscription:
-        """Consume under a durable cursor, for ``async with``; what is not acknowledged comes again.
+        self,
+        cursor: str,
+        *,
+        shared: Literal[False] = False,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+    ) -> Subscription: ...
+
+    @overload
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: Literal[True],
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> SharedSubscription: ...
+
+    @overload
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: bool,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> Subscription | SharedSubscription: ...
+
+    def subscribe(
+        self,
+        cursor: str,
+        *,
+        shared: bool = False,
+        start: StartInput = "earliest",
+        where: Where | None = None,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+        ordered: Literal["key"] | None = None,
+        prefetch: int | None = None,
+    ) -> Subscription | SharedSubscription:
+        """Consume under a name, for ``async with``; what is not acknowledged comes again.
+
+        An ordinary subscription has one consumer, and a new one fences the old. A shared one divides
+        its messages among any number of workers. The options from ``ack_wait_s`` on need
+        ``shared=True``. One that is left out stays as the subscription has it.
 
         Args:
-            cursor: its name in the channel. The consumer that attached last has it; others get Fenced.
+            cursor: its name in the channel.
             start: where it begins if it is new; see ``consume``.
-            where: only these messages; it is kept with the cursor and cannot change. None: as the cursor has
-                it, all for a new one.
+            where: only these messages; it is kept with the subscription and cannot change.
+            ack_wait_s: how long a worker has for a message; 30 at first.
+            max_deliveries: a message that fails so often becomes a dead letter; at first 0, no limit.
+            dead_letters: the channel for dead letters, which is created if it is missing. At first,
+                and with "", they are dropped.
+            ordered: "key" delivers the messages of a key one after another. It cannot change.
+            prefetch: how many messages this worker fetches ahead. None adapts that to its speed.
+        Raises: InvalidRequest: a bad option.
         """
+        options = SharedOptions(
+            ack_wait_s=ack_wait_s,
+            max_deliveries=max_deliveries,
+            dead_letters=dead_letters,
+            ordered=ordered,
+            prefetch=prefetch,
+        )
+        if not shared:
+            options.refuse_any()
+            return self._subscribe_alone(cursor, start, where)
+        if self._parts:
+            self._check_places(start)
+        begin = parse_lasting_start(start, self._env.runtime.now_us())
+        request = options.request(cursor, begin, None if where is None else as_where(where))
+        infos = [part._info for part in self._parts or [self]]  # noqa: SLF001  they are channels too
+        return SharedSubscription(self._env, self._lanes.work, infos, request, prefetch)
+
+    def _subscribe_alone(self, cursor: str, start: StartInput, where: Where | None) -> Subscription:
         if self._parts:
             self._check_places(start)
             each = [part.subscribe(cursor, start=start, where=where) for part in self._parts]

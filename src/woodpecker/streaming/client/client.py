@@ -11,8 +11,9 @@ from woodpecker.errors import Closed, InvalidRequest, NotFound
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_coordinator
-from woodpecker.streaming.client.channel import Channel, Lanes
+from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.lanes import Lanes
 from woodpecker.streaming.client.messages import Payload, as_bytes
 from woodpecker.streaming.client.policy import (
     Compaction,

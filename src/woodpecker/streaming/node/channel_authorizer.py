@@ -21,8 +21,9 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.work_frames import OpenShared
 
-_OF_READERS = (requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
+_OF_READERS = (OpenShared, requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
 _KNOWN_TOPICS = 100_000
 _NOT_LOOKED_UP = Refusal(
     kind=ErrorCode.LATER,

@@ -14,7 +14,7 @@ from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming import frames, requests
+from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.features import FIRST, LEVEL
@@ -28,7 +28,9 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
+from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
+from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.consume_stream import Consumption
 from woodpecker.streaming.node.read.cursors import (
@@ -67,6 +69,7 @@ _log = logging.getLogger("woodpecker.streaming")
 _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[object]]] = {
     requests.GetReadPoint: read_point,
     requests.DescribeTransaction: describe_transaction,
+    work_frames.OpenShared: open_shared,
     requests.OpenCursor: open_cursor,
     requests.CommitCursor: commit_cursor,
     requests.ListCursors: list_cursors,
@@ -270,6 +273,15 @@ class StreamingNode:
             raise _no_hello(hello)
         await Consumption(self._leader_for(hello), stream).run()
 
+    async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
+        """Serve one Work stream until it ends. Raises: Refused: MOVED."""
+        hello = await stream.receive()
+        if hello is None:
+            return
+        if not isinstance(hello, work_frames.WorkHello):
+            raise _no_hello(hello)
+        await WorkStream(self._leader_for(hello), stream).run()
+
     async def handle(self, request: Request[Reply]) -> Reply:
         """Answer a unary request of the HandlerService."""
         return await self._answer(request)
@@ -367,7 +379,9 @@ class StreamingNode:
         if self._is_stopping or incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} lives as {self.incarnation}, not {incarnation}"))
 
-    def _leader_for(self, hello: frames.ProduceHello | frames.ConsumeHello) -> PchannelLeader:
+    def _leader_for(
+        self, hello: frames.ProduceHello | frames.ConsumeHello | work_frames.WorkHello
+    ) -> PchannelLeader:
         if hello.incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} was started anew: ask for a newer map"))
         return self.leader_of(hello.pchannel, hello.term)

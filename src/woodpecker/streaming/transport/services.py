@@ -63,6 +63,8 @@ class Services:
             return self.handler.produce
         if self.handler is not None and kind is StreamKind.CONSUME:
             return self.handler.consume
+        if self.handler is not None and kind is StreamKind.WORK:
+            return self.handler.serve_workers
         if self.manager is not None and kind is StreamKind.STATUS:
             if self.authorizer is not None and not (self.authorizer.is_open or is_member):
                 raise members_only()

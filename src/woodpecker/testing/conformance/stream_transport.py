@@ -22,6 +22,7 @@ from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.conformance import stream_samples as samples
+from woodpecker.testing.conformance import work_samples
 from woodpecker.testing.conformance.stream_samples import as_sent
 
 LIMIT_S = 20
@@ -102,7 +103,7 @@ class Service:
             raise
         self.ends.put_nowait(None)
 
-    consume = status = discover = produce
+    consume = serve_workers = status = discover = produce
 
     async def handle(self, request: Request[Any]) -> Any:
         self.asked.append(request)
@@ -179,6 +180,7 @@ class StreamTransportSuite:
         [
             ("produce", samples.PRODUCE_UP, samples.PRODUCE_DOWN),
             ("consume", samples.CONSUME_UP, samples.CONSUME_DOWN),
+            ("work", work_samples.WORK_UP, work_samples.WORK_DOWN),
             ("status", samples.STATUS_UP, samples.STATUS_DOWN),
             ("discover", samples.DISCOVER_UP, samples.DISCOVER_DOWN),
         ],

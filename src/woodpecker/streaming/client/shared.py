@@ -1,0 +1,337 @@
+"""Shared subscriptions: many workers divide the messages of a channel among themselves."""
+
+# ruff: noqa: SLF001  the private fields of messages are read here, for speed
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from types import TracebackType
+from typing import Self
+
+from woodpecker.errors import (
+    Closed,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.prefetch import Prefetcher, by_worker
+from woodpecker.streaming.client.shared_opening import (
+    PREFETCH_MAX,
+    as_ms,
+    check_count,
+    open_added,
+    open_everywhere,
+)
+from woodpecker.streaming.client.work_stream import WorkLane
+from woodpecker.streaming.client.worker import SharedMessage, Worker
+from woodpecker.streaming.core.queue_records import DELAY_MAX_MS, REASON_MAX_CHARS, Disposition
+from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.work_frames import OpenShared
+
+UPKEEP_MS = 5_000.0  # the interval of the search for new partitions and for expired locks
+LEAVE_S = 5.0  # how long ``close`` waits for a leader when no acknowledgement depends on it
+
+Taken = SharedMessage | Iterable[SharedMessage]
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class SharedSubscription:
+    """One worker of a shared subscription: an async iterator over its share of the messages.
+
+    Use it in ``async with``. Each message goes to one worker at a time, and is delivered again
+    unless that worker acknowledges, rejects or extends it within ``ack_wait_s``.
+
+    ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. They return at once and
+    are sent within milliseconds. ``flush`` and ``close`` wait until they are durable.
+
+    It waits for as long as it takes, for messages and for a leader.
+    Raises, while iterating: NotFound: the channel or the subscription was deleted. InvalidRequest:
+        the permission to read was revoked. Corrupt. Closed.
+    Cancellation: at any point, nothing is lost.
+    Concurrency: any number of tasks of one event loop may iterate and acknowledge.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        lane_of: Callable[[str], WorkLane],
+        partitions: Sequence[ChannelInfo],
+        request: OpenShared,
+        prefetch: int | None,
+    ) -> None:
+        """Made by ``Channel.subscribe``."""
+        self.name = request.name
+        self._env = env
+        self._lane_of = lane_of
+        self._partitions = list(partitions)
+        self._request = request
+        self._buffer = Prefetcher(env.runtime, prefetch)
+        self._ready = self._buffer.ready
+        self._clock_ms = env.runtime.monotonic_ms
+        self._lanes: list[WorkLane] = []  # of each worker
+        self._tasks = TaskSet(env.runtime)
+        self._changing = asyncio.Lock()  # held while it opens or closes
+        self._is_open = False
+
+    def __repr__(self) -> str:
+        state = "open" if self._is_open else "not open"
+        return (
+            f"<SharedSubscription {self.name!r} of channel {self._partitions[0].name!r}, {state}>"
+        )
+
+    # --- opening and closing ---
+
+    async def open(self) -> Self:
+        """Create the subscription if it is new, apply its options, and join it. Idempotent.
+
+        Raises: InvalidRequest: an option that cannot change, the name of an ordinary subscription,
+            a missing permission, or a store below feature level 4. NotFound, Unavailable,
+            Overloaded: a quota allows no more consumers.
+        """
+        async with self._changing:
+            if self._buffer.error is not None:
+                raise self._buffer.error
+            if not self._is_open:
+                state = await open_everywhere(self._env, self._partitions, self._request)
+                self._buffer.ack_wait_ms = state.ack_wait_ms
+                await self._join()
+                self._is_open = True
+                self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")
+                self._tasks.spawn(self._keep_up(), f"upkeep of {self.name}")
+        return self
+
+    async def _join(self) -> None:
+        try:
+            for info in self._partitions:
+                self._add_worker(info)
+            async with asyncio.timeout(self._env.timeout_ms / 1000):
+                for worker in self._buffer.workers:
+                    await worker.wait_joined()
+        except BaseException as error:
+            self._remove_workers()
+            # Nothing has been delivered, so the caller may try again.
+            self._buffer.error = None
+            if isinstance(error, TimeoutError):
+                raise Unavailable(f"subscription {self.name!r}: {self._late('joined')}") from None
+            raise
+
+    def _add_worker(self, info: ChannelInfo) -> None:
+        lane, workers = self._lane_of(info.pchannel), self._buffer.workers
+        worker = Worker(lane, self._buffer, vcid=info.vcid, name=self.name, partition=len(workers))
+        lane.add(worker)
+        workers.append(worker)
+        self._lanes.append(lane)
+
+    def _remove_workers(self) -> None:
+        for lane, worker in zip(self._lanes, self._buffer.workers, strict=True):
+            lane.remove(worker)
+        self._lanes.clear()
+        self._buffer.workers.clear()
+
+    async def close(self) -> None:
+        """Wait until acknowledgements are durable, and return all other messages. Idempotent.
+
+        A message that the program took and did not settle counts as delivered. One that was only
+        prefetched does not.
+
+        Raises: as ``flush``.
+        """
+        async with self._changing:
+            if not self._is_open:
+                return
+            self._is_open = False
+            has_failed = self._buffer.error is not None
+            self._buffer.fail(Closed(f"subscription {self.name!r} is closed: open a new one"))
+            try:
+                await cancel_and_wait(*self._tasks)
+                await self._leave()
+            except WoodpeckerError:
+                if not has_failed:
+                    raise
+            finally:
+                self._remove_workers()
+
+    async def _leave(self) -> None:
+        for worker in self._buffer.workers:
+            worker.leave()
+        await self._confirmed()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_S):
+                for worker in self._buffer.workers:
+                    await worker.wait_left()
+
+    async def __aenter__(self) -> Self:
+        return await self.open()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is None:
+            await self.close()
+        else:
+            # The block's own error is the one to report.
+            with suppress(WoodpeckerError):
+                await self.close()
+
+    # --- taking messages ---
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> SharedMessage:
+        buffer, ready = self._buffer, self._ready
+        if len(ready) > buffer.low_water and self._clock_ms() < buffer.yield_at_ms:
+            return ready.popleft()
+        self._check()
+        return (await buffer.take(1))[0]
+
+    async def take(
+        self, max_messages: int = 100, *, timeout_s: float | None = None
+    ) -> list[SharedMessage]:
+        """Wait for at least one message, and return up to ``max_messages`` of those that are there.
+
+        Returns: an empty list if none has arrived after ``timeout_s``. None waits without limit.
+        Raises: as iterating does.
+        """
+        check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)
+        if timeout_s is not None:
+            as_ms("timeout_s", timeout_s, 0, DELAY_MAX_MS)
+        self._check()
+        return await self._buffer.take(max_messages, timeout_s)
+
+    # --- settling them ---
+
+    async def ack(self, messages: Taken) -> None:
+        """Finish messages. This counts even after ``ack_wait_s``, and repeating it does no harm.
+
+        Raises: InvalidRequest: a message is not from this subscription. Also as iterating does.
+        """
+        if type(messages) is SharedMessage:
+            arrival, buffer = messages._arrival, self._buffer
+            worker = arrival.worker
+            if (
+                worker.acks is not None
+                and worker.receiver is buffer
+                and arrival.generation == worker.generation
+                and buffer.error is None
+            ):
+                worker.acks.append(messages._offset)
+                return
+        for worker, offsets in self._offsets_of(messages).items():
+            worker.settle(Disposition.ACK, offsets)
+
+    async def nack(self, messages: Taken, *, delay_s: float = 0) -> None:
+        """Have messages delivered again, to any worker, after ``delay_s``. Raises: as ``ack``."""
+        delay_ms = as_ms("delay_s", delay_s, 0, DELAY_MAX_MS)
+        for worker, offsets in self._offsets_of(messages).items():
+            worker.settle(Disposition.NACK, offsets, delay_ms=delay_ms)
+
+    async def extend(self, messages: Taken) -> None:
+        """Give messages another ``ack_wait_s`` from now, unless theirs has run out. Raises: as ``ack``."""
+        now_ms = self._clock_ms()
+        self._buffer.note_activity(now_ms)
+        for worker, offsets in self._offsets_of(messages).items():
+            worker.extend(offsets, now_ms)
+
+    async def reject(self, messages: Taken, *, reason: str = "") -> None:
+        """Send messages to the dead-letter channel, or drop them if there is none.
+
+        Args:
+            reason: goes with them as a property. Only its first 256 characters are kept.
+        Raises: as ``ack``.
+        """
+        if not isinstance(reason, str):
+            raise InvalidRequest(f"reason={reason!r}: give text, such as str(error)")
+        # An error's text may quote bytes that could not be decoded.
+        reason = reason[:REASON_MAX_CHARS].encode(errors="replace").decode()
+        for worker, offsets in self._offsets_of(messages).items():
+            worker.settle(Disposition.REJECT, offsets, reason=reason)
+
+    async def flush(self) -> None:
+        """Wait until every ``ack``, ``nack`` and ``reject`` so far is durable.
+
+        Raises: OutcomeUnknown: no leader confirmed them in time, so the messages may be delivered
+            again. Also as iterating does.
+        """
+        self._check()
+        await self._confirmed()
+
+    async def _confirmed(self) -> None:
+        wanted = [(worker, worker.last_number) for worker in self._buffer.workers]
+        for worker, _ in wanted:
+            worker.hurry()
+        try:
+            async with asyncio.timeout(self._env.timeout_ms / 1000):
+                for worker, number in wanted:
+                    await worker.wait_confirmed(number)
+        except TimeoutError:
+            raise OutcomeUnknown(
+                f"acknowledgements of subscription {self.name!r}: {self._late('confirmed')}; "
+                "their messages may be delivered again"
+            ) from None
+
+    def _offsets_of(self, messages: Taken) -> dict[Worker, list[int]]:
+        self._check()
+        try:
+            found = by_worker((messages,) if isinstance(messages, SharedMessage) else messages)
+        except (AttributeError, TypeError):
+            found = None
+        if found is None or any(worker.receiver is not self._buffer for worker in found):
+            raise InvalidRequest(
+                f"give a message that subscription {self.name!r} has delivered since it was opened, "
+                "or a list of them"
+            )
+        return found
+
+    def _late(self, what: str) -> str:
+        because = self._env.routing.trouble or "the leader did not answer"
+        return f"not {what} within {self._env.timeout_ms / 1000:g} s: {because}"
+
+    def _check(self) -> None:
+        if self._buffer.error is not None:
+            raise self._buffer.error
+        if not self._is_open:
+            raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+
+    # --- upkeep ---
+
+    async def _keep_up(self) -> None:
+        first = self._partitions[0]
+        is_whole = not first.topic and first.partitions == len(self._partitions)
+        has_warned = False
+        while self._buffer.error is None:
+            await self._env.runtime.sleep_ms(UPKEEP_MS)
+            before_ms = self._clock_ms() - self._buffer.ack_wait_ms
+            expired = sum(worker.drop_expired(before_ms) for worker in self._buffer.workers)
+            if expired and not has_warned:
+                has_warned = True
+                _log.warning(
+                    "subscription %r: %d messages were not acknowledged within %g s and are "
+                    "delivered again; raise ack_wait_s, or call extend() during long jobs",
+                    self.name, expired, self._buffer.ack_wait_ms / 1000,
+                )  # fmt: skip
+            if is_whole:
+                await self._add_partitions()
+
+    async def _add_partitions(self) -> None:
+        try:
+            for info in await open_added(self._env, self._partitions, self.name):
+                self._add_worker(info)
+                self._partitions.append(info)
+                self._buffer.grant()
+        except (Unavailable, OutcomeUnknown, NotFound, Closed) as error:
+            # The next search tries again, and the workers report a deletion themselves.
+            _log.debug("subscription %r did not look for new partitions: %s", self.name, error)
+        except WoodpeckerError as error:
+            _log.warning("subscription %r cannot read a new partition: %s", self.name, error)

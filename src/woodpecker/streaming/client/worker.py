@@ -1,0 +1,336 @@
+"""One worker's side of the conversation with the queue of one partition."""
+
+# ruff: noqa: SLF001  the private fields of messages are set and read here, for speed
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import repeat
+from typing import Protocol
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.work_frames import Demand, Jobs, Join, Joined, Leave, Settle, WorkUp
+
+# These only change locks, which the leader keeps in memory, so nobody waits for them.
+_UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Arrival:
+    """What the messages of one frame have in common."""
+
+    worker: Worker
+    generation: int
+    at_ms: float
+
+
+class SharedMessage(Message):
+    """A message that a shared subscription has delivered.
+
+    Attributes:
+        delivery_count: 1 the first time, and one more after each nack, timeout or lost worker. A
+            delivery just before a change of leader may go uncounted.
+    """
+
+    __slots__ = ("_arrival", "_offset", "delivery_count")
+
+    _arrival: Arrival
+    _offset: int
+    delivery_count: int
+
+    @property
+    def partition(self) -> int:
+        """The partition that it came from, if the channel was opened as a whole."""
+        return self._arrival.worker.partition
+
+    @property
+    def offset(self) -> int:
+        """Its offset in its partition, which is the same in every delivery."""
+        return self._offset
+
+
+class Receiver(Protocol):
+    """Where a worker puts its messages and its news."""
+
+    def arrived(self, messages: list[SharedMessage], frame: Jobs) -> None:
+        """Take messages that are locked for this program."""
+
+    def forget(self, worker: Worker) -> None:
+        """Drop the worker's messages that the program has not taken, because their locks are lost."""
+
+    def fail(self, error: WoodpeckerError) -> None:
+        """Stop, because a worker has ended with this error."""
+
+
+class Sender(Protocol):
+    """The stream that carries a worker's frames."""
+
+    def wake(self, worker: Worker) -> None:
+        """Send the worker's frames at once."""
+
+    def wake_soon(self, worker: Worker) -> None:
+        """Send them within moments, so that more acknowledgements can share a frame."""
+
+
+class Worker:
+    """Tracks what one program holds of one partition's queue, across streams and leaders.
+
+    Acknowledgements are kept until the leader confirms them. On a new stream the worker reclaims
+    the messages that the program is working on, and repeats what was not confirmed [C91].
+
+    Attributes:
+        acks: the offsets of the last unsent frame, if that is an acknowledgement.
+        is_on: whether it has sent ``Join`` on the present stream.
+        has_joined: whether a leader has ever accepted it.
+        attempt: the number of refusals since it last joined.
+    """
+
+    def __init__(
+        self, sender: Sender, receiver: Receiver, *, vcid: int, name: str, partition: int
+    ) -> None:
+        self.number = 0  # set by the stream
+        self.receiver = receiver
+        self.name = name
+        self.partition = partition
+        self.generation = 0
+        self.acks: list[int] | None = None
+        self.is_on = self.has_joined = self.is_over = False
+        self.attempt = 0
+        self.error: WoodpeckerError | None = None
+        self._sender = sender
+        self._vcid = vcid
+        self._held: dict[int, float] = {}  # when each offset was locked or last extended
+        self._unsent: list[tuple[Settle, list[int]]] = []  # a frame, and its growing offsets
+        self._unconfirmed: deque[Settle] = deque()
+        self._numbered = self._confirmed = 0
+        self._received = self._total = self._total_sent = 0  # messages on the present stream
+        self._is_leaving = self._has_left = False
+        self._changed = asyncio.Event()
+
+    # --- for the subscription ---
+
+    @property
+    def credit(self) -> int:
+        """The number of messages that the leader may still send."""
+        return max(0, self._total - self._received)
+
+    def set_credit(self, count: int) -> None:
+        """Let the leader send this many messages beyond those that have arrived."""
+        self._total = self._received + count
+        self._sender.wake(self)
+
+    def settle(
+        self,
+        disposition: Disposition,
+        offsets: Iterable[int],
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        is_awaited: bool = True,
+    ) -> None:
+        """Queue a disposition for messages of the present generation."""
+        if self._unsent:
+            last, gathered = self._unsent[-1]
+            is_alike = (last.disposition, last.delay_ms, last.reason, last.generation) == (
+                disposition, delay_ms, reason, self.generation,
+            )  # fmt: skip
+            if is_alike:
+                gathered.extend(offsets)
+                return
+        is_numbered = is_awaited and disposition not in _UNSTORED
+        self._numbered += is_numbered
+        gathered = list(offsets)
+        frame = Settle(
+            worker=self.number,
+            disposition=disposition,
+            generation=self.generation,
+            offsets=gathered,
+            delay_ms=delay_ms,
+            reason=reason,
+            number=self._numbered if is_numbered else 0,
+        )
+        self._unsent.append((frame, gathered))
+        self.acks = gathered if disposition is Disposition.ACK else None
+        self._sender.wake_soon(self)
+
+    def extend(self, offsets: list[int], now_ms: float) -> None:
+        """Restart the locks of these messages."""
+        self._held.update(dict.fromkeys(offsets, now_ms))
+        self.settle(Disposition.EXTEND, offsets)
+
+    def drop(self, offsets: Iterable[int]) -> None:
+        """Stop counting these messages as held."""
+        deque(map(self._held.pop, offsets, repeat(None)), maxlen=0)
+
+    def drop_expired(self, before_ms: float) -> int:
+        """Drop the messages that were last locked before a time, and return how many there were."""
+        expired = [offset for offset, at_ms in self._held.items() if at_ms < before_ms]
+        self.drop(expired)
+        return len(expired)
+
+    def hurry(self) -> None:
+        """Send what is queued without waiting for more."""
+        if self._unsent:
+            self._sender.wake(self)
+
+    def leave(self) -> None:
+        """Return the messages that the program took and did not settle, and leave the queue."""
+        for frame, offsets in self._unsent:
+            if frame.disposition is not Disposition.EXTEND:
+                self.drop(offsets)
+        if self._held:
+            self.settle(Disposition.NACK, list(self._held), is_awaited=False)
+        self._is_leaving = True
+        self._sender.wake(self)
+
+    async def wait_joined(self) -> None:
+        """Wait until a leader has accepted it. Raises: the error that ended it."""
+        while not self.has_joined:
+            await self._change()
+
+    async def wait_confirmed(self, number: int) -> None:
+        """Wait until the frames up to this number are durable. Raises: the error that ended it."""
+        while self._confirmed < number:
+            await self._change()
+
+    @property
+    def last_number(self) -> int:
+        """The number of the newest frame that must become durable."""
+        return self._numbered
+
+    async def wait_left(self) -> None:
+        """Wait until the leader has answered ``leave``, or the stream has broken."""
+        while self.is_on:
+            await self._change()
+
+    async def _change(self) -> None:
+        if self.error is not None:
+            raise self.error
+        self._changed.clear()
+        await self._changed.wait()
+
+    # --- for the stream ---
+
+    def frames(self) -> Iterator[WorkUp]:
+        """Yield the frames that are due, and count them as sent."""
+        if not self.is_on:
+            yield from self._join()
+        unsent, self._unsent, self.acks = self._unsent, [], None
+        for frame, offsets in unsent:
+            if frame.disposition is not Disposition.EXTEND and frame.generation == self.generation:
+                self.drop(offsets)
+            if frame.number:
+                self._unconfirmed.append(frame)
+        # Credit is withdrawn before messages are handed back, or they would come straight back.
+        is_lower = self._total < self._total_sent
+        if is_lower or self._is_leaving:
+            yield from self._demand()
+        yield from (frame for frame, _ in unsent)
+        yield from self._demand()
+        if self._is_leaving and not self._has_left:
+            self._has_left = True
+            yield Leave(worker=self.number)
+
+    def _demand(self) -> Iterator[Demand]:
+        total = 0 if self._is_leaving else self._total
+        if total != self._total_sent:
+            self._total_sent = total
+            yield Demand(worker=self.number, total=total)
+
+    def _join(self) -> Iterator[WorkUp]:
+        self.is_on, self._has_left = True, False
+        held = set(self._held)
+        for frame in self._unconfirmed:
+            if frame.generation == self.generation:
+                held.update(frame.offsets)
+        yield Join(
+            worker=self.number,
+            vcid=self._vcid,
+            name=self.name,
+            generation=self.generation,
+            held=sorted(held),
+        )
+        yield from self._unconfirmed
+
+    def on_joined(self, frame: Joined) -> None:
+        """Note that the leader has accepted it."""
+        self.has_joined, self.attempt = True, 0
+        self._enter(frame.generation)
+        self._changed.set()
+
+    def on_jobs(self, frame: Jobs, now_ms: float) -> None:
+        """Pass new messages on to the receiver."""
+        self._received += len(frame.offsets)
+        if self._is_leaving:
+            return
+        self._enter(frame.generation)
+        self._held.update(dict.fromkeys(frame.offsets, now_ms))
+        self.receiver.arrived(_messages_of(frame, Arrival(self, frame.generation, now_ms)), frame)
+
+    def on_settled(self, number: int) -> None:
+        """Note that the frames up to this number are durable."""
+        while self._unconfirmed and self._unconfirmed[0].number <= number:
+            self._unconfirmed.popleft()
+        self._confirmed = max(self._confirmed, number)
+        self._changed.set()
+
+    def on_detached(self) -> None:
+        """Note that the leader no longer knows it. Its credit carries over to the next ``Join``."""
+        self.is_on = False
+        self._total, self._received, self._total_sent = self.credit, 0, 0
+        self.receiver.forget(self)
+        self._changed.set()
+
+    def end(self, error: WoodpeckerError | None) -> None:
+        """End it for good."""
+        self.is_over, self.is_on = True, False
+        self._changed.set()
+        if error is not None and self.error is None:
+            self.error = error
+            self.receiver.fail(error)
+
+    def _enter(self, generation: int) -> None:
+        """After a reset, forget the messages from before it."""
+        if generation != self.generation:
+            self.receiver.forget(self)
+            self.generation, self.acks = generation, None
+            self._held.clear()
+
+
+def _messages_of(frame: Jobs, arrival: Arrival) -> list[SharedMessage]:
+    columns, count = frame.messages, len(frame.offsets)
+    new, messages = SharedMessage.__new__, []
+    for payload, key, type_, properties, tick, seq, index, offset, delivery_count in zip(
+        columns.payloads,
+        columns.keys or repeat(None, count),
+        columns.types or repeat(None, count),
+        columns.properties or repeat((), count),
+        frame.ticks,
+        frame.seqs,
+        frame.indexes or repeat(0, count),
+        frame.offsets,
+        frame.delivery_counts,
+        strict=True,
+    ):
+        # The constructor would validate again what the leader has already accepted.
+        message = new(SharedMessage)
+        message.payload = payload
+        message.key = key or None
+        message.type = type_ or None
+        message.is_ephemeral = False
+        message.tick = tick
+        message.delivery_count = delivery_count
+        message._properties = properties
+        message._seq = seq
+        message._index = index
+        message._low = -1
+        message._term = 0
+        message._offset = offset
+        message._arrival = arrival
+        messages.append(message)
+    return messages

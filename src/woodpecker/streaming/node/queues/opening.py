@@ -1,0 +1,122 @@
+"""Creates and configures shared subscriptions for native clients."""
+
+from __future__ import annotations
+
+from msgspec import structs
+
+from woodpecker.core.ids import check_name
+from woodpecker.streaming.auth.authorizer import PRINCIPAL
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState
+
+
+async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedState:
+    """Create the subscription if the request allows it, and apply the settings that it gives.
+
+    Raises: Refused, WoodpeckerError.
+    """
+    vcid, name = request.vcid, check_name(request.name, "subscription")
+    try:
+        queue = await leader.queues.open(vcid, name)
+    except Refused as error:
+        if error.refusal.kind is not ErrorCode.NOT_FOUND or request.start is None:
+            raise
+        await _check_target(leader, request, "")
+        queue = await leader.queues.open(
+            vcid, name, _changed(QueueSettings(), request), request.start
+        )
+    else:
+        _check_fixed(request, queue.settings)
+        await _check_target(leader, request, queue.settings.dead_letters)
+    # Another worker may have created or changed it while this request waited.
+    _check_fixed(request, queue.settings)
+    await queue.configure(_changed(queue.settings, request))
+    settings = queue.settings
+    return SharedState(
+        ack_wait_ms=settings.ack_wait_ms,
+        max_deliveries=settings.max_deliveries,
+        dead_letters=settings.dead_letters,
+        ordered=settings.is_ordered,
+        where=settings.where,
+    )
+
+
+async def check_dead_letters(
+    leader: PchannelLeader, vcid: int, target: str, *, is_new: bool = True
+) -> None:
+    """Check that the caller may make ``target`` the dead-letter channel of a queue of ``vcid``.
+
+    The leader writes dead letters with its own permissions, so this is the only check.
+
+    Args:
+        is_new: False if the queue already has this target, which then only has to exist.
+    Raises: Refused: DENIED, NOT_FOUND or INVALID. WoodpeckerError.
+    """
+    check_name(target, "channel")
+    record = await _record_of(leader, target)
+    topic = "" if record is None else record.topic
+    authorizer, principal = leader.context.authorizer, PRINCIPAL.get()
+    refusal = authorizer.refusal(Right.WRITE, target, principal, topic) if is_new else None
+    if refusal is not None and refusal.kind is ErrorCode.UNAVAILABLE:
+        raise Refused(refusal)
+    if refusal is not None:
+        # The same words for a hidden channel as for a missing one, so that nothing is revealed.
+        text = (
+            f"{principal.who} may not send dead letters to {target!r}: that takes the right write"
+        )
+        authorizer.note(Right.WRITE, target, principal=principal, refused=text)
+        raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
+    if record is None:
+        text = f"there is {NO_DEAD_LETTER_CHANNEL} {target!r}: create it first"
+        raise Refused(
+            Refusal(kind=ErrorCode.NOT_FOUND, message=text, reason=NO_DEAD_LETTER_CHANNEL)
+        )
+    channel = leader.sequencer.fold.vchannels.get(vcid)
+    source = None if channel is None else await _record_of(leader, channel.name)
+    if source is None:
+        raise Refused(gone(vcid))
+    if (topic or target) == (source.topic or source.name):
+        raise _invalid(
+            f"dead_letters={target!r} is the subscription's own channel, where its dead letters "
+            "would be delivered again for ever: name another channel"
+        )
+
+
+async def _check_target(leader: PchannelLeader, request: OpenShared, stored: str) -> None:
+    if target := request.dead_letters:
+        await check_dead_letters(leader, request.vcid, target, is_new=target != stored)
+
+
+async def _record_of(leader: PchannelLeader, name: str) -> VchannelRecord | None:
+    record = (await leader.context.records.load(VCHANNELS.key(name))).record
+    return record if record is not None and record.state is Life.ACTIVE else None
+
+
+def _changed(settings: QueueSettings, request: OpenShared) -> QueueSettings:
+    given = {
+        "ack_wait_ms": request.ack_wait_ms,
+        "max_deliveries": request.max_deliveries,
+        "dead_letters": request.dead_letters,
+        "is_ordered": request.ordered,
+        "where": request.where,
+    }
+    return structs.replace(settings, **{k: v for k, v in given.items() if v is not None})
+
+
+def _check_fixed(request: OpenShared, stored: QueueSettings) -> None:
+    advice = "leave the option out, or use a subscription with another name"
+    if request.ordered not in (None, stored.is_ordered):
+        has = "with" if stored.is_ordered else "without"
+        raise _invalid(f"it was created {has} ordered='key', which cannot change: {advice}")
+    if request.where not in (None, stored.where):
+        raise _invalid(f"it was created with where={stored.where}, which cannot change: {advice}")
+
+
+def _invalid(text: str) -> Refused:
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

@@ -1,0 +1,348 @@
+"""The server side of a Work stream."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming import frames, work_frames
+from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.spans import Range
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.outbox import Outbox
+from woodpecker.streaming.node.queues.chunks import Handout
+from woodpecker.streaming.node.queues.worker import Worker
+from woodpecker.streaming.node.read.consume_stream import room_problem
+from woodpecker.streaming.node.read.outgoing_batches import joined_columns
+from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.ports import Stream
+from woodpecker.streaming.work_frames import Jobs, WorkDown, WorkerEnded, WorkUp
+
+# A worker gets this much at a time, and only while less than this waits in the stream's outbox.
+BURST_BYTES = 2 << 20
+RETRY_MS = 1_000.0
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Seat:
+    """The state of one worker on the stream."""
+
+    number: int
+    worker: Worker
+    counted: tuple[int, str]  # the key under which quotas count it
+    total: int = 0  # its newest Demand
+    sent: int = 0  # messages since it joined
+    asked: int = 0  # the number of its newest Settle that wants an answer
+    left_bytes: int = 0  # of its burst
+    end: int = 0  # above every offset that it may hold
+
+
+class WorkStream:
+    """Serves one Work stream, which carries any number of one client's workers of a pchannel.
+
+    The queues decide who gets what. This class checks permissions and quotas, and translates frames.
+    """
+
+    def __init__(self, leader: PchannelLeader, stream: Stream[WorkDown, WorkUp]) -> None:
+        self._leader = leader
+        self._stream = stream
+        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
+        self._outbox: Outbox[WorkDown] = Outbox(stream)
+        self._seats: dict[int, _Seat] = {}
+        self._starved: dict[int, None] = {}  # workers that wait for room in the outbox
+        self._has_starved = asyncio.Event()
+        self._tasks = TaskSet(leader.runtime)
+
+    async def run(self) -> None:
+        """Serve until the stream ends. Whatever its workers then hold is delivered again."""
+        leader = self._leader
+        self._outbox.put(work_frames.WorkReady(term=leader.term))
+        number = leader.join(self)
+        self._tasks.spawn(self._receive(), "receive a Work stream")
+        self._tasks.spawn(self._feed_starved(), "feed a Work stream")
+        stop_watching = leader.context.authorizer.watch(self._recheck_permissions)
+        try:
+            await self._outbox.run()
+        finally:
+            stop_watching()
+            leader.part(number)
+            self._remove_all()
+            await cancel_and_wait(*self._tasks)
+
+    # --- notifications from the leader ---
+
+    def leave(self, last: frames.Moved) -> None:
+        """End the stream because the leader has stopped."""
+        self._outbox.end(last, frames.Closed())
+
+    def tell_rate(self, rate_bytes_s: int) -> None:
+        """Do nothing, because the produce rate does not concern workers."""
+
+    # --- receiving ---
+
+    async def _receive(self) -> None:
+        try:
+            await self._receive_all()
+        except Refused:  # the client has disconnected
+            self._outbox.end()
+        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
+            _log.exception("a Work stream of %s failed", self._leader.name)
+            self._stream.cut()
+            self._outbox.end()
+
+    async def _receive_all(self) -> None:
+        most_bytes = self._leader.settings.stream_credit_bytes
+        while (frame := await self._stream.receive()) is not None:
+            # A client that does not read its responses must not make the outbox grow.
+            if self._outbox.size_bytes >= most_bytes:
+                await self._outbox.wait_below(most_bytes)
+            match frame:
+                case work_frames.Settle() | work_frames.Demand() | work_frames.Leave():
+                    if seat := self._seats.get(frame.worker):
+                        self._serve(seat, frame)
+                case work_frames.Join():
+                    await self._join(frame)
+                case frames.Close():
+                    break
+        await self._close()
+
+    def _serve(
+        self, seat: _Seat, frame: work_frames.Settle | work_frames.Demand | work_frames.Leave
+    ) -> None:
+        try:
+            match frame:
+                case work_frames.Settle():
+                    self._settle(seat, frame)
+                case work_frames.Demand():
+                    seat.total = frame.total
+                    self._feed(seat)
+                case work_frames.Leave():
+                    self._release(seat)
+                    self._remove(seat)
+                    seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
+        except Refused as error:
+            self._end(seat, error.refusal)
+
+    async def _close(self) -> None:
+        """Confirm what was settled, and then end the stream."""
+        queues = [seat.worker.queue for seat in self._seats.values()]
+        self._remove_all()
+        for queue in queues:
+            await queue.durable()
+        self._outbox.end(frames.Closed())
+
+    # --- joining and leaving ---
+
+    async def _join(self, frame: work_frames.Join) -> None:
+        leader, number = self._leader, frame.worker
+        if number in self._seats:
+            text = f"worker {number} has joined twice: give each worker a number of its own"
+            self._end(self._seats[number], Refusal(kind=ErrorCode.INVALID, message=text))
+            return
+        try:
+            await self._channel_authorizer.look_up(
+                leader.context.records, leader.sequencer.fold, frame.vcid
+            )
+            self._check_permission(frame.vcid)
+            queue = await leader.queues.open(frame.vcid, frame.name)
+            # The permission may have been revoked during the wait.
+            self._check_permission(frame.vcid)
+            quotas, fold = leader.context.quotas, leader.sequencer.fold
+            if refusal := quotas.consumer_problem(fold, frame.vcid) or room_problem(
+                leader, len(self._seats)
+            ):
+                raise Refused(refusal)
+            worker = queue.attach(partial(self._deliver, number), partial(self._ended, number))
+        except Refused as error:
+            self._say_ended(number, error.refusal)
+            return
+        except WoodpeckerError as error:
+            self._say_ended(number, refusal_from(error))
+            return
+        counted = quotas.joined(fold, frame.vcid)
+        seat = self._seats[number] = _Seat(number=number, worker=worker, counted=counted)
+        leader.consumers += 1
+        self._admit(seat, frame)
+
+    def _admit(self, seat: _Seat, frame: work_frames.Join) -> None:
+        queue = seat.worker.queue
+        try:
+            if held := ranges_of(frame.held):
+                seat.worker.reclaim(frame.generation, held)
+                seat.end = held[-1][1]
+        except Refused as error:
+            self._end(seat, error.refusal)
+            return
+        self._outbox.put(
+            work_frames.Joined(
+                worker=seat.number,
+                generation=queue.generation,
+                ack_wait_ms=queue.settings.ack_wait_ms,
+            )
+        )
+
+    def _check_permission(self, vcid: int) -> None:
+        fold = self._leader.sequencer.fold
+        if refusal := self._channel_authorizer.problem(Right.READ, fold, vcid):
+            raise Refused(refusal)
+
+    def _recheck_permissions(self) -> None:
+        """After permissions have changed, end the workers that may no longer read."""
+        for seat in list(self._seats.values()):
+            try:
+                self._check_permission(seat.worker.queue.vcid)
+            except Refused as error:
+                self._end(seat, error.refusal)
+
+    def _release(self, seat: _Seat) -> None:
+        """Return what the worker holds, including messages that are still on their way to it."""
+        seat.worker.set_credit(0)
+        if seat.worker.held:
+            seat.worker.settle(Disposition.RELEASE, [(0, seat.end)])
+
+    def _ended(self, number: int, refusal: Refusal) -> None:
+        if seat := self._seats.get(number):
+            self._end(seat, refusal)
+
+    def _end(self, seat: _Seat, refusal: Refusal) -> None:
+        if self._remove(seat):
+            self._say_ended(seat.number, refusal)
+
+    def _say_ended(self, number: int, refusal: Refusal | None) -> None:
+        self._outbox.put(WorkerEnded(worker=number, refusal=refusal))
+
+    def _remove(self, seat: _Seat) -> bool:
+        """Detach a worker, and return whether it was still there."""
+        if self._seats.get(seat.number) is not seat:
+            return False
+        del self._seats[seat.number]
+        self._starved.pop(seat.number, None)
+        self._leader.consumers -= 1
+        self._leader.context.quotas.left(seat.counted)
+        seat.worker.detach()
+        return True
+
+    def _remove_all(self) -> None:
+        for seat in list(self._seats.values()):
+            self._remove(seat)
+
+    # --- settling ---
+
+    def _settle(self, seat: _Seat, frame: work_frames.Settle) -> None:
+        seat.worker.settle(
+            frame.disposition,
+            ranges_of(frame.offsets),
+            generation=frame.generation,
+            delay_ms=frame.delay_ms,
+            reason=frame.reason,
+        )
+        if frame.number:
+            seat.asked = frame.number
+            seat.worker.queue.when_durable(partial(self._confirm, seat, frame.number))
+
+    def _confirm(self, seat: _Seat, number: int, refusal: Refusal | None) -> None:
+        if refusal is None:
+            self._outbox.put(work_frames.Settled(worker=seat.number, number=number))
+        elif refusal.kind is not ErrorCode.LATER:
+            self._end(seat, refusal)
+        elif number == seat.asked and seat.worker.ended is None:
+            # The queue writes it again by itself, and the worker keeps its locks meanwhile.
+            self._tasks.spawn(self._confirm_later(seat, number), "confirm acknowledgements")
+
+    async def _confirm_later(self, seat: _Seat, number: int) -> None:
+        await self._leader.runtime.sleep_ms(RETRY_MS)
+        seat.worker.queue.when_durable(partial(self._confirm, seat, number))
+
+    # --- delivering ---
+
+    def _feed(self, seat: _Seat) -> None:
+        """Give the queue the worker's credit, or withhold it while the outbox is full."""
+        credit = max(0, seat.total - seat.sent)
+        if credit and self._outbox.size_bytes >= BURST_BYTES:
+            self._starve(seat)
+            credit = 0
+        seat.left_bytes = BURST_BYTES
+        seat.worker.set_credit(credit, BURST_BYTES)
+
+    def _starve(self, seat: _Seat) -> None:
+        self._starved[seat.number] = None
+        self._has_starved.set()
+
+    async def _feed_starved(self) -> None:
+        while True:
+            await self._has_starved.wait()
+            await self._outbox.wait_below(BURST_BYTES)
+            if self._outbox.size_bytes >= BURST_BYTES:  # the stream is ending
+                return
+            # One at a time, so that a worker that starves again goes to the back of the line.
+            if (number := next(iter(self._starved), None)) is None:
+                self._has_starved.clear()
+            else:
+                del self._starved[number]
+                self._feed(self._seats[number])
+
+    def _deliver(self, number: int, handouts: Sequence[Handout]) -> None:
+        seat = self._seats[number]
+        frame = _jobs_of(number, handouts, seat.worker.queue.settings.ack_wait_ms)
+        seat.sent += len(frame.offsets)
+        seat.end = max(seat.end, *[handout.end for handout in handouts])
+        seat.left_bytes -= frame.size_bytes
+        self._outbox.put(frame, frame.size_bytes)
+        if seat.left_bytes <= 0:
+            self._starve(seat)
+
+
+def _jobs_of(worker: int, handouts: Sequence[Handout], ack_wait_ms: int) -> Jobs:
+    """Put handouts into one frame, so that a worker that takes batches gets them all at once."""
+    parts = [handout.outgoing() for handout in handouts]
+    offsets: list[int] = []
+    delivery_counts: list[int] = []
+    for handout in handouts:
+        offsets += range(handout.first, handout.end)
+        delivery_counts += [handout.deliveries] * (handout.end - handout.first)
+    indexes: list[int] = []
+    if any(part.indexes for part in parts):
+        for part in parts:
+            indexes += part.indexes or [0] * len(part.seqs)
+    is_one = len(parts) == 1
+    return Jobs(
+        worker=worker,
+        generation=handouts[0].generation,
+        ack_wait_ms=ack_wait_ms,
+        offsets=offsets,
+        delivery_counts=delivery_counts,
+        messages=parts[0].messages if is_one else joined_columns([part.messages for part in parts]),
+        seqs=list(chain.from_iterable(part.seqs for part in parts)),
+        ticks=list(chain.from_iterable(part.ticks for part in parts)),
+        indexes=indexes,
+        size_bytes=sum(handout.cost_bytes for handout in handouts),
+    )
+
+
+def ranges_of(offsets: Sequence[int]) -> list[Range]:
+    """Return offsets, which may repeat and have any order, as sorted half-open ranges."""
+    unique = sorted(set(offsets))
+    if not unique:
+        return []
+    first, last = unique[0], unique[-1]
+    if last - first + 1 == len(unique):
+        return [(first, last + 1)]
+    ranges, end = [], first
+    for offset in unique:
+        if offset != end:
+            ranges.append((first, end))
+            first = offset
+        end = offset + 1
+    ranges.append((first, end))
+    return ranges
