@@ -18,6 +18,7 @@ PROGRAMS = sorted([*(ROOT / "examples").glob("*.py"), *(ROOT / "demo").glob("*.p
 # What a page says that its blocks have, but for what earlier blocks made.
 GIVEN = {
     "docs/channels.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
+    "docs/queues.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
 }
 
 

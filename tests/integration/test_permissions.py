@@ -31,7 +31,14 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
-from woodpecker.streaming import frames, queue_requests, requests, share_requests, txn_requests
+from woodpecker.streaming import (
+    frames,
+    queue_requests,
+    requests,
+    share_requests,
+    txn_requests,
+    work_frames,
+)
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -127,6 +134,7 @@ def has_topic(reply):
     return TOPIC in [channel.name for channel in reply.channels]
 
 
+open_shared = of_channel(work_frames.OpenShared, name="s", start=Start(form=StartForm.EARLIEST))
 open_cursor = of_channel(requests.OpenCursor, cursor="c", start=Start(form=StartForm.EARLIEST))
 
 
@@ -195,6 +203,11 @@ async def consume(channel):
         await anext(batches)
 
 
+async def work(channel):
+    async with channel.subscribe("workers", shared=True):
+        pass
+
+
 def stream(name, hello):
     async def attempt(service, user):
         async with endpoint(service, user) as there:
@@ -230,6 +243,8 @@ TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
 GRPC = {
     "Produce": (WRITE, with_channel(produce)),
     "Consume": (READ, with_channel(consume)),
+    "Work": (READ, with_channel(work)),
+    "OpenShared": (READ, unary(open_shared)),
     "Discover": (ANY_USER, stream("discover", frames.DiscoverHello(client="test"))),
     "Status": (NO_USER, stream("status", None)),
     "Prove": (ANY_USER, fixed(requests.Prove())),

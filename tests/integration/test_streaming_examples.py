@@ -32,12 +32,17 @@ async def program(*argv: str) -> list[str]:
     return out.decode().splitlines()
 
 
-async def test_by_reflection_alone(service):
+async def test_by_reflection_or_generated_code_alone(service):
     script = str(ROOT / "examples/any_language.py")
     lines = await program(sys.executable, script, service.address, "orders", "paid", "packed")
     assert [line.split()[1] for line in lines] == ["paid", "packed"]
     lines = await program(sys.executable, script, service.address, "orders", "shipped")
     assert [line.split()[1] for line in lines] == ["paid", "packed", "shipped"]
+
+    # The worker uses generated code alone. Its second run shows that the first one's jobs are done.
+    worker = (sys.executable, str(ROOT / "examples/any_language_worker.py"), service.address)
+    assert await program(*worker, "orders", "w", "2") == ["0 1 paid", "1 1 packed"]
+    assert await program(*worker, "orders", "w", "1") == ["2 1 shipped"]
 
 
 @pytest.mark.slow

@@ -1,0 +1,57 @@
+"""docs/queues.md: programs and commands run as printed."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+from tests.docs import pages
+
+import woodpecker as wp
+from woodpecker.streaming import Standalone
+
+pytestmark = pytest.mark.integration
+
+PAGE = "docs/queues.md"
+
+
+def test_the_idempotent_worker(shell):
+    (program,) = pages.blocks(PAGE, "python", section="A worker")
+    assert shell.run(program, (sys.executable,)) == "(750,)\n"
+
+
+async def test_batches(tmp_path, capsys):
+    async with (
+        wp.connect("memory://") as store,
+        Standalone(store) as service,
+        service.connect() as client,
+    ):
+        channel = await client.create_channel("orders")
+        async with channel.producer() as producer:
+            await producer.send_many([b"job"] * 600)
+        snippets = pages.blocks(PAGE, "python", section="Finishing a message")
+        await pages.run(snippets * 2, {"channel": channel}, tmp_path)
+    assert capsys.readouterr().out.split() == ["500", "100"]
+
+
+def test_without_asyncio(capsys):
+    (program,) = pages.blocks(PAGE, "python", section="Without asyncio")
+    exec(program, {"wp": wp})
+    assert capsys.readouterr().out == "b'holiday.mp4' 480p\nb'holiday.mp4' 1080p\n"
+
+
+def test_the_commands(shell):
+    serve, use = pages.blocks(PAGE, "sh", section="From a shell")
+    shell.move_ports(7300, 1)
+    shell.serve(serve, bool)
+    other = "woodpecker subscribe images other"
+    more = f"""
+        {other} --shared --max 1 --ack none
+        {other} --shared --max 1 --format jsonl --prefetch 5
+        {other} --ack-wait-s 5 2>&1 || true
+    """
+    *_, first, second, unacknowledged, again, refused = shell.run(use + more).splitlines()
+    assert (first, second, unacknowledged) == ("a.png", "b.png", "a.png")
+    assert json.loads(again)["delivery_count"] == 2
+    assert "--ack-wait-s needs --shared" in refused
