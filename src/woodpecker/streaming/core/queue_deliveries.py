@@ -242,7 +242,7 @@ class Deliveries:
 
     def _acknowledge_late(self, first: int, end: int) -> Ranges:
         # Every hole costs memory, so a worker cannot make any number of them.
-        inherited_end = self.inherited_end if len(self.unread.rows) < rules.QUEUE_UNFINISHED else 0
+        inherited_end = self.inherited_end if len(self.unread.rows) < rules.HOLES_MAX else 0
         refused = merged(
             [
                 *self.rejecting.within(first, end),

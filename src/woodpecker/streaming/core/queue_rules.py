@@ -19,6 +19,10 @@ QUEUE_UNFINISHED = 100_000
 NODE_UNFINISHED = 1_000_000
 # Every queue may have this many, so that the hung workers of other queues cannot stop it.
 LEAST_UNFINISHED = 100
+# The most gaps that late acknowledgements may leave among the offsets that are not read yet. A
+# queue that was at its limit under the previous leader can need one for each unfinished message,
+# and more for those whose acknowledgements were not durable yet.
+HOLES_MAX = 3 * QUEUE_UNFINISHED
 ALONE_AFTER = 2
 NO_PLACE = -1
 

@@ -309,3 +309,23 @@ def test_a_worker_that_let_a_lock_expire_is_not_passed_over_for_long():
     assert world.take(1) == {}
     world.wait(WAIT_MS)
     assert world.take(1) == {1: 2}
+
+
+def test_a_new_leader_takes_late_acknowledgements_from_a_queue_that_was_at_its_limit(monkeypatch):
+    """Their workers are told that they are durable, so refusing them would undo them."""
+    monkeypatch.setattr(rules, "QUEUE_UNFINISHED", 3)
+    world = World([None] * 6)
+    world.take(1)
+    world.say(1, ACK, 1, 3, 5)
+    world.write()
+    world.lead(inherited_end=6)
+    assert world.say(1, ACK, 0, 2, 4) == []
+    world.write()
+    assert world.row.first == 6
+
+
+def test_a_worker_cannot_make_any_number_of_holes(monkeypatch):
+    monkeypatch.setattr(rules, "HOLES_MAX", 3)
+    world = World([None] * 9)
+    world.lead(inherited_end=9)
+    assert world.say(1, ACK, 1, 3, 5, 7) == [5, 7]

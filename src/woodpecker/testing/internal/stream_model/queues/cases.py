@@ -97,7 +97,7 @@ QUEUES = cases.Part(
             "one key with a gap, at the limit, no dead-letter channel",
             Setup(keys=(1, GAP, 1), settings=DROPPING, limit=1, workers=NATIVE_AND_KAFKA),
         ),
-        _world("two messages, one delivery each", Setup(settings=ONCE)),
+        _world("two messages, one delivery each", Setup(settings=ONCE), is_large=True),
         _world("two messages", Setup(), is_large=True),
         _world(
             "three of one key, two returns",

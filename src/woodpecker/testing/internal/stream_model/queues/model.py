@@ -253,6 +253,13 @@ class QueueModel(Model[State]):
         if not is_taken:
             if is_holder or number != state.engine:
                 raise Broken("a holder is refused, or a refusal has an effect", move=move)
+            engine = self._engines[number]
+            is_dead = any(
+                one.overlaps(offset, offset + 1) for one in (engine.rejecting, engine.rejected)
+            )
+            # The Work stream confirms every acknowledgement, also one that the rules refuse.
+            if what is ACK and not (is_old or is_dead or engine.terms[worker].needs_lock):
+                raise Broken("a native worker's late acknowledgement does not count", move=move)
             return
         state = state._replace(engine=number)
         if what is ACK and not is_old:
