@@ -118,7 +118,10 @@ class Jobs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settle:
-    """Says what became of messages. If ``number`` is not 0, ``Settled`` answers it."""
+    """Says what became of messages. If ``number`` is not 0, ``Settled`` answers it.
+
+    A ``total`` above 0 acts as a ``Demand`` that follows this frame.
+    """
 
     worker: int
     disposition: Disposition
@@ -127,6 +130,7 @@ class Settle:
     delay_ms: int = 0
     reason: str = ""
     number: int = 0
+    total: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

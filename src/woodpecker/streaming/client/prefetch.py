@@ -26,6 +26,7 @@ HOLD_MS = 200.0  # a message that has waited this long is handed back
 WINDOW_MAX = 2_000  # messages, unless ``prefetch`` asks for more
 BUFFER_MAX_BYTES = 16 << 20
 YIELD_MS = 5.0  # a program that never waits still lets the event loop run this often
+ANSWER_S = 0.05  # the least that a worker waits for messages that it has only just asked for
 PROBE_MS = 10.0  # how long a slow program asks only one partition before it asks them all
 
 
@@ -144,7 +145,7 @@ class Prefetcher:
                 await self._fill()
             else:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(timeout_s):
+                    async with asyncio.timeout(max(timeout_s, 0 if self._ahead else ANSWER_S)):
                         await self._fill()
         finally:
             self._wanted -= count

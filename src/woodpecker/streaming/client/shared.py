@@ -35,7 +35,9 @@ from woodpecker.streaming.core.queue_records import DELAY_MAX_MS, REASON_MAX_CHA
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.work_frames import OpenShared
 
-UPKEEP_MS = 5_000.0  # the interval of the search for new partitions and for expired locks
+UPKEEP_MS = 5_000.0
+# Each search for new partitions reads the store, where requests may cost money.
+UPKEEPS_PER_SEARCH = 6
 LEAVE_S = 5.0  # how long ``close`` waits for a leader when no acknowledgement depends on it
 
 Taken = SharedMessage | Iterable[SharedMessage]
@@ -202,6 +204,7 @@ class SharedSubscription:
         """Wait for at least one message, and return up to ``max_messages`` of those that are there.
 
         Returns: an empty list if none has arrived after ``timeout_s``. None waits without limit.
+            A worker that fetches nothing ahead waits at least 50 ms for the leader's answer.
         Raises: as iterating does.
         """
         check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)
@@ -270,7 +273,7 @@ class SharedSubscription:
     async def _confirmed(self) -> None:
         wanted = [(worker, worker.last_number) for worker in self._buffer.workers]
         for worker, _ in wanted:
-            worker.hurry()
+            worker.ask_confirmation()
         try:
             async with asyncio.timeout(self._env.timeout_ms / 1000):
                 for worker, number in wanted:
@@ -309,9 +312,11 @@ class SharedSubscription:
     async def _keep_up(self) -> None:
         first = self._partitions[0]
         is_whole = not first.topic and first.partitions == len(self._partitions)
-        has_warned = False
+        has_warned, turns = False, 0
         while self._buffer.error is None:
             await self._env.runtime.sleep_ms(UPKEEP_MS)
+            for worker in self._buffer.workers:
+                worker.ask_confirmation()
             before_ms = self._clock_ms() - self._buffer.ack_wait_ms
             expired = sum(worker.drop_expired(before_ms) for worker in self._buffer.workers)
             if expired and not has_warned:
@@ -321,7 +326,8 @@ class SharedSubscription:
                     "delivered again; raise ack_wait_s, or call extend() during long jobs",
                     self.name, expired, self._buffer.ack_wait_ms / 1000,
                 )  # fmt: skip
-            if is_whole:
+            turns += 1
+            if is_whole and turns % UPKEEPS_PER_SEARCH == 0:
                 await self._add_partitions()
 
     async def _add_partitions(self) -> None:

@@ -137,7 +137,7 @@ class WorkLane:
         for number in self._dirty:
             worker = self._workers.get(number)
             if worker is not None and not worker.is_over and number not in self._paused:
-                due.extend(worker.frames())
+                due.extend(worker.frames(now_ms))
         self._gone.clear()
         self._dirty.clear()
         return due

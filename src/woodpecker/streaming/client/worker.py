@@ -6,8 +6,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from itertools import repeat
 from typing import Protocol
 
@@ -18,6 +18,7 @@ from woodpecker.streaming.work_frames import Demand, Jobs, Join, Joined, Leave, 
 
 # These only change locks, which the leader keeps in memory, so nobody waits for them.
 _UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
+CONFIRM_MS = 50.0  # a busy worker asks this often whether its acknowledgements are durable
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +108,9 @@ class Worker:
         self._held: dict[int, float] = {}  # when each offset was locked or last extended
         self._unsent: list[tuple[Settle, list[int]]] = []  # a frame, and its growing offsets
         self._unconfirmed: deque[Settle] = deque()
-        self._numbered = self._confirmed = 0
+        self._numbered = self._asked = self._confirmed = 0
+        self._ask_at_ms = 0.0
+        self._wants_confirmation = False
         self._received = self._total = self._total_sent = 0  # messages on the present stream
         self._is_leaving = self._has_left = False
         self._changed = asyncio.Event()
@@ -178,6 +181,12 @@ class Worker:
         if self._unsent:
             self._sender.wake(self)
 
+    def ask_confirmation(self) -> None:
+        """Have the leader confirm everything so far, without waiting for more."""
+        if self._asked < self._numbered:
+            self._wants_confirmation = True
+            self._sender.wake(self)
+
     def leave(self) -> None:
         """Return the messages that the program took and did not settle, and leave the queue."""
         for frame, offsets in self._unsent:
@@ -216,31 +225,51 @@ class Worker:
 
     # --- for the stream ---
 
-    def frames(self) -> Iterator[WorkUp]:
-        """Yield the frames that are due, and count them as sent."""
-        if not self.is_on:
-            yield from self._join()
-        unsent, self._unsent, self.acks = self._unsent, [], None
-        for frame, offsets in unsent:
-            if frame.disposition is not Disposition.EXTEND and frame.generation == self.generation:
-                self.drop(offsets)
-            if frame.number:
-                self._unconfirmed.append(frame)
+    def frames(self, now_ms: float) -> list[WorkUp]:
+        """Return the frames that are due, and count them as sent."""
+        due: list[WorkUp] = [] if self.is_on else list(self._join())
+        total = 0 if self._is_leaving else self._total
         # Credit is withdrawn before messages are handed back, or they would come straight back.
-        is_lower = self._total < self._total_sent
-        if is_lower or self._is_leaving:
-            yield from self._demand()
-        yield from (frame for frame, _ in unsent)
-        yield from self._demand()
+        if total < self._total_sent:
+            due.append(Demand(worker=self.number, total=total))
+        due += self._settlements(now_ms, total if total > self._total_sent else 0)
+        self._total_sent = total
         if self._is_leaving and not self._has_left:
             self._has_left = True
-            yield Leave(worker=self.number)
+            due.append(Leave(worker=self.number))
+        return due
 
-    def _demand(self) -> Iterator[Demand]:
-        total = 0 if self._is_leaving else self._total
-        if total != self._total_sent:
-            self._total_sent = total
-            yield Demand(worker=self.number, total=total)
+    def _settlements(self, now_ms: float, total: int) -> Sequence[WorkUp]:
+        """Return the unsent frames and a raised ``total``, in as few frames as possible.
+
+        Frames cost more than the messages in them, so a busy worker asks for a confirmation only
+        now and then. A nack is always confirmed, because it must not be repeated much later.
+        """
+        unsent = [frame for frame, _ in self._unsent]
+        self._unsent, self.acks = [], None
+        must_ask = self._wants_confirmation
+        for frame in unsent:
+            if frame.disposition is not Disposition.EXTEND and frame.generation == self.generation:
+                self.drop(frame.offsets)
+            if frame.number:
+                self._unconfirmed.append(frame)
+                must_ask |= frame.disposition is not Disposition.ACK or now_ms >= self._ask_at_ms
+        self._wants_confirmation = False
+        number = self._numbered if must_ask and self._asked < self._numbered else 0
+        if number:
+            self._asked, self._ask_at_ms = number, now_ms + CONFIRM_MS
+        if not unsent and not number:
+            return [Demand(worker=self.number, total=total)] if total else []
+        last = unsent.pop() if unsent else self._empty_settle()
+        return [
+            *(replace(frame, number=0) for frame in unsent),
+            replace(last, number=number, total=total),
+        ]
+
+    def _empty_settle(self) -> Settle:
+        return Settle(
+            worker=self.number, disposition=Disposition.ACK, generation=self.generation, offsets=()
+        )
 
     def _join(self) -> Iterator[WorkUp]:
         self.is_on, self._has_left = True, False
@@ -256,6 +285,8 @@ class Worker:
             held=sorted(held),
         )
         yield from self._unconfirmed
+        if self._unconfirmed:
+            self._asked = self._unconfirmed[-1].number
 
     def on_joined(self, frame: Joined) -> None:
         """Note that the leader has accepted it."""

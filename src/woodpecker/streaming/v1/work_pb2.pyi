@@ -133,7 +133,7 @@ class Jobs(_message.Message):
     def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., ack_wait_ms: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delivery_counts: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., indexes: _Optional[_Iterable[int]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class Settle(_message.Message):
-    __slots__ = ("worker", "disposition", "generation", "offsets", "delay_ms", "reason", "number")
+    __slots__ = ("worker", "disposition", "generation", "offsets", "delay_ms", "reason", "number", "total")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     DISPOSITION_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
@@ -141,6 +141,7 @@ class Settle(_message.Message):
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
     worker: int
     disposition: Disposition
     generation: int
@@ -148,7 +149,8 @@ class Settle(_message.Message):
     delay_ms: int
     reason: str
     number: int
-    def __init__(self, worker: _Optional[int] = ..., disposition: _Optional[_Union[Disposition, str]] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., number: _Optional[int] = ...) -> None: ...
+    total: int
+    def __init__(self, worker: _Optional[int] = ..., disposition: _Optional[_Union[Disposition, str]] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., number: _Optional[int] = ..., total: _Optional[int] = ...) -> None: ...
 
 class Settled(_message.Message):
     __slots__ = ("worker", "number")

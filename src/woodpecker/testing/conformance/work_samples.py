@@ -24,6 +24,7 @@ WORK_UP: tuple[work_frames.WorkUp, ...] = (
             delay_ms=9,
             reason="r",
             number=4,
+            total=8,
         )
         for one in Disposition
     ),

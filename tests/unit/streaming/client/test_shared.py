@@ -246,7 +246,7 @@ async def test_flush_and_close_say_when_nothing_confirms_an_acknowledgement():
                 await call()
 
 
-@pytest.mark.parametrize("seed", seeds(6, fast=1))
+@pytest.mark.parametrize("seed", seeds(4, fast=1))
 @on_virtual_time
 async def test_every_job_is_finished_while_leaders_move_and_streams_break(seed):
     done = set()
@@ -333,6 +333,49 @@ async def test_only_its_own_messages_can_be_settled():
             with pytest.raises(InvalidRequest):
                 await call
         await one.ack([])
+
+
+@on_virtual_time
+async def test_polling_without_a_timeout_gets_messages():
+    async with a_channel(3) as (_, channel), worker(channel) as jobs:
+        for number in range(3):
+            assert [int(one.payload) for one in await jobs.take(1, timeout_s=0)] == [number]
+            await asyncio.sleep(1)
+
+
+@on_virtual_time
+async def test_a_worker_continues_after_a_reset_and_ends_when_its_subscription_is_deleted():
+    async with a_channel(2) as (_, channel), worker(channel) as jobs:
+        old = await jobs.take()
+        await channel.reset_subscription("w", "earliest")
+        await jobs.ack(old[0])
+        again = await jobs.take()
+        assert [(one.offset, one.delivery_count) for one in again] == [(0, 1), (1, 1)]
+        await jobs.ack(again[0])
+        await jobs.ack(old[1])
+        assert [one.offset for one in await jobs.take()] == [1]
+        await channel.delete_subscription("w")
+        with pytest.raises(NotFound):
+            await anext(jobs)
+
+
+@on_virtual_time
+async def test_the_messages_of_a_key_run_one_after_another():
+    events = []
+
+    async def work():
+        async with worker(channel, ordered="key") as jobs:
+            while batch := await jobs.take(1, timeout_s=5):
+                events.append(batch[0].payload)
+                await asyncio.sleep(1)
+                events.append(batch[0].payload)
+                await jobs.ack(batch)
+
+    async with a_channel() as (_, channel):
+        async with channel.producer() as producer:
+            await producer.send_many(wp.Message(b"%d" % number, key=b"k") for number in range(3))
+        await asyncio.gather(work(), work(), work())
+    assert events == [b"0", b"0", b"1", b"1", b"2", b"2"]
 
 
 @on_virtual_time

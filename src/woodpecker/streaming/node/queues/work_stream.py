@@ -250,6 +250,9 @@ class WorkStream:
         if frame.number:
             seat.asked = frame.number
             seat.worker.queue.when_durable(partial(self._confirm, seat, frame.number))
+        if frame.total:
+            seat.total = frame.total
+            self._feed(seat)
 
     def _confirm(self, seat: _Seat, number: int, refusal: Refusal | None) -> None:
         if refusal is None:
