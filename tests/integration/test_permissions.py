@@ -14,6 +14,7 @@ import pytest
 import pytest_asyncio
 from tests.integration import access_kit as kit
 from tests.integration.access_kit import PAYLOAD, TOPIC, Secured
+from tests.unit.kafka.share_kit import reset_request
 from tests.unit.kafka.txn_kit import txn_batch
 
 from woodpecker.app.streaming import make_dialer
@@ -23,6 +24,8 @@ from woodpecker.kafka.wire import acls_api, session_api
 from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
+from woodpecker.kafka.wire import share_fetch_api as share_fetch
+from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txns
@@ -306,6 +309,7 @@ DENIALS = {
     Error.CLUSTER_AUTHORIZATION_FAILED,
     Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
     Error.UNKNOWN_TOPIC_OR_PARTITION,
+    Error.UNKNOWN_TOPIC_ID,
     Error.GROUP_ID_NOT_FOUND,
 }
 
@@ -487,6 +491,48 @@ async def describe_consumers(service):
     return consumers.ConsumerDescribeRequest(group_ids=[request.group_id])
 
 
+def of_share_group(make, **options):
+    """A request about a new share group that has a queue in the topic, and the topic's id."""
+
+    async def request(service):
+        group = service.fresh("billing")
+        async with service.kafka("read") as broker:
+            (topic,) = (await broker.ask(reset_request(0, group, TOPIC))).responses
+        return make(group, topic.topic_id)
+
+    return kafka(request, **options)
+
+
+def share_join(group, _):
+    return shares.ShareHeartbeatRequest(
+        group_id=group, member_id="test", member_epoch=0, subscribed_topic_names=[TOPIC]
+    )
+
+
+def share_take(group, topic_id):
+    part = share_fetch.SharePartition(partition_index=0)
+    return share_fetch.ShareFetchRequest(
+        group_id=group,
+        member_id="test",
+        share_session_epoch=0,
+        topics=[share_fetch.ShareTopic(topic_id=topic_id, partitions=[part])],
+    )
+
+
+def share_offsets(group, _):
+    return shares.DescribeShareOffsetsRequest(groups=[shares.AskedShareGroup(group_id=group)])
+
+
+def share_offsets_delete(group, _):
+    named = [shares.ShareTopicName(topic_name=TOPIC)]
+    return shares.DeleteShareOffsetsRequest(group_id=group, topics=named)
+
+
+def group_settings(group, _):
+    resource = topics.AlteredResource(resource_type=32, resource_name=group, configs=[])
+    return topics.AlterConfigsRequest(resources=[resource])
+
+
 def grow(name):
     return topics.CreatePartitionsRequest(
         topics=[topics.GrownTopic(name=name, count=2)], timeout_ms=10_000
@@ -580,6 +626,25 @@ KAFKA = {
     "LeaveGroup": (READ, of_group(leave, members=True)),
     "ConsumerGroupHeartbeat": (READ, kafka(join_new_group, shows="partitions=[0")),
     "ConsumerGroupDescribe": (READ, kafka(describe_consumers, shows=TOPIC)),
+    "ShareGroupHeartbeat": (READ, of_share_group(share_join, shows="partitions=[0")),
+    "ShareGroupDescribe": (
+        READ,
+        of_share_group(lambda group, _: shares.ShareDescribeRequest(group_ids=[group])),
+    ),
+    "ShareFetch": (READ, of_share_group(share_take)),
+    "ShareAcknowledge": (
+        READ,
+        kafka(
+            share_fetch.ShareAcknowledgeRequest(
+                group_id=CLAIMED, member_id="none", share_session_epoch=1
+            ),
+            served_with=Error.SHARE_SESSION_NOT_FOUND,
+        ),
+    ),
+    "DescribeShareGroupOffsets": (READ, of_share_group(share_offsets, shows=TOPIC)),
+    "AlterShareGroupOffsets": (READ, of_share_group(lambda g, _: reset_request(0, g, TOPIC))),
+    "DeleteShareGroupOffsets": (READ, of_share_group(share_offsets_delete)),
+    "AlterConfigs of a share group": (READ, of_share_group(group_settings)),
     "OffsetCommit": (READ, of_group(offset_commit)),
     "OffsetFetch": (READ, of_group(offset_fetch, shows="committed_offset=1")),
     "OffsetDelete": (READ, of_group(offset_delete)),

@@ -70,7 +70,7 @@ class ListQueues(Request[QueueReports]):
 class CreateQueue(Request[QueueReport]):
     """Creates the queue of a share group, unless it exists. Only members may ask.
 
-    The queue holds back no retention. It begins at ``start``, or at ``offset`` if that is None.
+    It begins at ``start``, or at ``offset`` if that is None.
     """
 
     pchannel: str
@@ -81,6 +81,10 @@ class CreateQueue(Request[QueueReport]):
     is_committed: bool
     start: Start | None = None
     offset: int = 0
+    dead_letters: str = ""
+    is_ordered: bool = False
+    where: Where = ANYTHING
+    holds: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

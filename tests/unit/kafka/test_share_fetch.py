@@ -173,6 +173,21 @@ async def test_a_quota_counts_members_as_consumers():
         assert errors_of(await b.fetch()) == [Error.POLICY_VIOLATION]
 
 
+@on_virtual_time
+async def test_native_producers_and_workers_use_the_same_queue():
+    async with two_members() as (service, client, a, _):
+        channel = await service.native.open_channel("t")
+        async with channel.producer() as producer:
+            await asyncio.gather(producer.send(b"n0"), producer.send(b"n1"))
+        assert (await a.take(max_records=5))[3:] == [(b"3", 1), (b"n0", 1)]
+        assert await a.acknowledge(said(0, 0, RELEASE), said(1, 4, ACCEPT)) == Error.NONE
+        async with channel.subscribe("g", shared=True) as jobs:
+            taken = [await anext(jobs), await anext(jobs)]
+            assert {(one.payload, one.delivery_count) for one in taken} == {(b"0", 2), (b"n1", 1)}
+            await jobs.ack(taken)
+        assert await progress(client) == [(6, 0)]
+
+
 async def member_in(cluster, settings):
     """Return a member whose group, partition and first broker are three different members."""
     other, coordinator, leader = [await cluster.leading(LOG_OF[one]) for one in ("b", GROUP, "a")]

@@ -77,6 +77,29 @@ async def test_partitions_that_are_added_are_read_from_their_start_even_after_a_
 
 
 @on_virtual_time
+async def test_a_new_partition_of_a_native_queue_gets_its_settings_and_loses_nothing():
+    async with a_topic() as (service, client):
+        channel = await service.native.open_channel("t")
+        async with channel.subscribe("g", shared=True, dead_letters="dead", ordered="key"):
+            pass
+        await service.context.topics.grow("t", 2)
+        await client.produce("t", batch(b"early"), 1)
+        await Sharer(client).heartbeat()
+        assert await progress(client) == [(0, 1), (0, 1)]
+        folds = [one.serving.sequencer.fold for one in service.node.owners.values()]
+        (settings,) = {row.settings for fold in folds for row in fold.queues.values()}
+        assert (settings.dead_letters, settings.is_ordered, settings.holds) == ("dead", True, True)
+
+
+@on_virtual_time
+async def test_a_group_id_that_cannot_name_a_queue_creates_nothing():
+    async with a_topic() as (_, client):
+        assert (await Sharer(client, group="ä" * 128).send()).error_code == Error.INVALID_REQUEST
+        assert await listed(client) == []
+        assert (await Sharer(client, group="my jobs/ä").heartbeat()).assigned
+
+
+@on_virtual_time
 async def test_a_member_gets_new_topics_and_partitions_and_is_removed_when_it_is_silent():
     async with a_topic() as (service, client):
         await configure(client, {"share.session.timeout.ms": "9000"})

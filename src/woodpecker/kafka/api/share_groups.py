@@ -36,6 +36,7 @@ from woodpecker.kafka.wire.share_groups_api import (
 )
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.queue_records import NAME_MAX_BYTES
 from woodpecker.streaming.core.share_groups import CreateShareGroup
 
 SUBSCRIBED_MAX_COUNT = 10_000
@@ -55,8 +56,9 @@ async def queues_for(context: RequestContext, name: str) -> Queues:
     """Return the port for share groups if the client may use this one. Raises: Refused."""
     if context.queues is None or await context.feature_level() < QUEUES:
         raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
-    if not 0 < len(name) <= ID_MAX_CHARS:
-        raise Rejected(Error.INVALID_REQUEST, f"a group id has 1 to {ID_MAX_CHARS} characters")
+    if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
+        text = f"the id of a share group takes 1 to {NAME_MAX_BYTES} bytes"
+        raise Rejected(Error.INVALID_REQUEST, text)
     check_group(context, name)
     return context.queues
 

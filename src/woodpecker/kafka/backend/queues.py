@@ -28,6 +28,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.queue_records import QueueSettings
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.queue_requests import (
     ChangeQueue,
@@ -73,11 +74,13 @@ class ShareQueues:
     ) -> None:
         """Create the queues that are missing, and apply ``settings`` to all of them."""
         given = _of_queue(settings)
-        initial = _of_queue({name: value_of(settings, name) for name in OF_QUEUES})
+        initial = await self._settings_for_new(group, topic, vcid) | given
 
         async def create(channel: Channel, index: int) -> None:
             place = _place(channel, group)
-            found = await self._ask(CreateQueue(**place, **initial, start=_start(starts[index])))
+            # Native workers create their queue in all partitions, so this one was added later [C93].
+            start = _start(EARLIEST if initial.get("holds") else starts[index])
+            found = await self._ask(CreateQueue(**place, **initial, start=start))
             if any(getattr(found, name) != value for name, value in given.items()):
                 await self._ask(ChangeQueue(**place, **given))
 
@@ -97,7 +100,7 @@ class ShareQueues:
 
     async def reset(self, group: str, topic: str, vcid: int, offsets: Mapping[int, int]) -> None:
         """Let queues begin again at an offset, and create those that are missing."""
-        initial = _of_queue({name: value_of({}, name) for name in OF_QUEUES})
+        initial = await self._settings_for_new(group, topic, vcid)
 
         async def reset(channel: Channel, index: int) -> None:
             place = _place(channel, group)
@@ -125,6 +128,21 @@ class ShareQueues:
             return QueueWorker(leader, queue, topic, partition.leader_epoch - leader.term)
         except refusals.Refused as error:
             raise refused(error.refusal) from error
+
+    async def _settings_for_new(self, group: str, topic: str, vcid: int) -> dict[str, Any]:
+        """Return the settings of the queue in partition 0, or a share group's defaults.
+
+        Native workers may have given that queue an order and a channel for dead letters, which a
+        partition must not lack because a share group was the first to read it.
+        """
+        found = _of_queue({name: value_of({}, name) for name in OF_QUEUES})
+
+        async def copy(channel: Channel, _index: int) -> None:
+            for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:
+                found.update({name: getattr(one, name) for name in QueueSettings.__struct_fields__})
+
+        await self._in_partitions(topic, vcid, copy, [0])
+        return found
 
     async def _in_partitions(
         self,

@@ -69,7 +69,7 @@ class ListQueuesRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., locate: bool = ...) -> None: ...
 
 class CreateQueueRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed", "start", "offset")
+    __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed", "start", "offset", "dead_letters", "is_ordered", "where", "holds")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -78,6 +78,10 @@ class CreateQueueRequest(_message.Message):
     IS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
+    WHERE_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     name: str
@@ -86,7 +90,11 @@ class CreateQueueRequest(_message.Message):
     is_committed: bool
     start: _values_pb2.Start
     offset: int
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., is_committed: bool = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., offset: _Optional[int] = ...) -> None: ...
+    dead_letters: str
+    is_ordered: bool
+    where: _values_pb2.Where
+    holds: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., is_committed: bool = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., offset: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., holds: bool = ...) -> None: ...
 
 class ChangeQueueRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed")

@@ -92,7 +92,10 @@ class QueueRequests:
             ack_wait_ms=request.ack_wait_ms,
             max_deliveries=request.max_deliveries,
             is_committed=request.is_committed,
-            holds=False,
+            dead_letters=request.dead_letters,
+            is_ordered=request.is_ordered,
+            where=request.where,
+            holds=request.holds,
         )
         start = request.start or request.offset
         return await self._leader.queues.open(request.vcid, request.name, settings, start)
