@@ -39,6 +39,7 @@ PARTS = (
     "freeing",
     "bill",
     "workers",
+    "start",
 )
 RESULT = "result.json"
 

@@ -1,4 +1,7 @@
-"""The ``woodpecker`` command, with its global options and its tree of subcommands."""
+"""The ``woodpecker`` command and its global options. ``catalog.py`` lists its subcommands.
+
+Every invocation imports this module, so it imports as little as possible.
+"""
 
 from __future__ import annotations
 
@@ -7,49 +10,35 @@ import io
 import logging
 import os
 import sys
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import typer
 from typer.core import TyperGroup
 
-from woodpecker.cli import config, docs
-from woodpecker.cli.channel import (
-    broadcast,
-    channels,
-    consume,
-    groups,
-    produce,
-    subscriptions,
-    transactions,
-    trim,
-    verify,
-)
-from woodpecker.cli.cluster import (
-    assignments,
-    audit,
-    doctor,
-    logstore,
-    nodes,
-    quotas,
-    secret,
-    status,
-    stream_serve,
-    ui,
-    up,
-    users,
-)
-from woodpecker.cli.common.commands import Buffer, Group, Metadata, Output, Store, Trace
+from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
-from woodpecker.cli.common.session import Session
-from woodpecker.cli.dev import bench, sim
-from woodpecker.cli.dev import cluster as dev
-from woodpecker.cli.log import append, cursors, logs, maintenance, plan, portable, read, segments
+from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
+from woodpecker.cli.common.help import help_text
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
 
 
 class Commands(TyperGroup):
     """The root command group. It turns any command's error into one line and an exit code."""
+
+    def __init__(self, **settings: Any) -> None:  # noqa: ANN401  as TyperGroup
+        super().__init__(**settings)
+        self.commands = cast("Any", LazyCommands())
+
+    def list_commands(self, ctx: Any) -> list[str]:  # noqa: ANN401  as TyperGroup
+        return list(self.commands)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  as TyperGroup
+        sections = {
+            heading: [(each.name, each.summary) for each in listed]
+            for heading, listed in SECTIONS.items()
+        }
+        formatter.write(help_text(ctx, sections))
 
     def make_context(
         self,
@@ -70,12 +59,16 @@ class Commands(TyperGroup):
             return super().invoke(ctx)
 
 
-app = Group(
+app = typer.Typer(
     cls=Commands,
+    no_args_is_help=True,
+    rich_markup_mode=None,
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
-    help="Woodpecker: durable, ordered, fenced logs in a directory or a bucket, and channels on them.",
-    epilog="The manual: woodpecker docs. Exit codes, formats and settings: woodpecker docs cli",
+    help="Woodpecker is a write-ahead log on object storage, with a streaming service that also "
+    "speaks Kafka's protocol.",
+    epilog="Run `woodpecker COMMAND --help` for the options of a command, and `woodpecker docs cli` "
+    "for settings, formats and exit codes.",
 )
 
 
@@ -97,9 +90,13 @@ def _globals(
     debug: Trace = False,
     _version: Annotated[
         bool,
-        typer.Option("--version", callback=_print_version, is_eager=True, help="print the version"),
+        typer.Option(
+            "--version", callback=_print_version, is_eager=True, help="Print the version."
+        ),
     ] = False,
 ) -> None:
+    from woodpecker.cli.common.session import Session
+
     Debug.on = debug
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         # A name that the terminal cannot show must not fail a command that has done its work.
@@ -109,48 +106,15 @@ def _globals(
     ctx.obj = Session({"store": store, "metadata": metadata, "buffer": buffer, "output": output})
 
 
-log_app = Group(help="Create, inspect and maintain logs.")
-logs.add_to(log_app)
-maintenance.add_to(log_app)
-app.add_typer(log_app, name="log")
-append.add_to(app)
-read.add_to(app)
-cursors.add_to(app)
-segments.add_to(app)
-up.add_to(app)
-stream_serve.add_to(app, nodes.add_to(app))
-channel_group = channels.add_to(app)
-trim.add_to(channel_group)
-verify.add_to(channel_group)
-produce.add_to(app)
-consume.add_to(app)
-subscriptions.add_to(app)
-groups.add_to(app)
-transactions.add_to(app)
-users.add_to(app)
-quotas.add_to(app)
-audit.add_to(app)
-cluster_group = assignments.add_to(app)
-status.add_to(app, cluster_group)
-secret.add_to(cluster_group)
-broadcast.add_to(app)
-logstore.add_to(app)
-dev.add_to(app)
-portable.add_to(app)
-doctor.add_to(app)
-ui.add_to(app)
-plan.add_to(app)
-config.add_to(app)
-docs.add_to(app)
-app.add_typer(bench.app, name="bench")
-app.add_typer(sim.app, name="sim")
-
-
 def main() -> None:
     """Entry point of the installed command."""
     if os.environ.get("_WOODPECKER_COMPLETE") is None:
-        gc.freeze()  # what is loaded now stays: collections need not look at it again
+        gc.freeze()  # What is loaded now stays, so collections need not look at it again.
         gc.set_threshold(50_000)
-    # Its own log of broken connections is ours to tell.
+    # We report broken connections ourselves, so gRPC need not log them.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    app(prog_name="woodpecker")
+    try:
+        app(prog_name="woodpecker")
+    finally:
+        # Python would otherwise spend a tenth of a second on collecting its modules as it exits.
+        gc.freeze()

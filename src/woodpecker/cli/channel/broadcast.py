@@ -6,9 +6,8 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from typer.core import TyperGroup
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import Group, Subcommands
 from woodpecker.cli.common.output import print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
@@ -23,7 +22,7 @@ Key = Annotated[
 SEND = "send"
 
 
-class _Commands(TyperGroup):
+class _Commands(Subcommands):
     """Treats a first word that is not a subcommand as the key of a broadcast to send."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  click's context

@@ -3,7 +3,7 @@
 A ``Group`` is a ``typer.Typer``. Its commands also accept the global options (``--store``,
 ``--output`` and so on) after their name, and negative numbers as arguments:
 
-    group = Group(help="Durable places of consumers in a log.")
+    group = Group(help="Manage the saved positions of a log's readers.")
     group.command("list")(list_cursors)
     app.add_typer(group, name="cursor")
 """
@@ -15,18 +15,19 @@ import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import takewhile
-from typing import Annotated, Any
+from typing import Any
 
 import typer
-from typer.core import TyperCommand
+from typer.core import TyperCommand, TyperGroup
 
 from woodpecker.cli.common.exits import Debug
+from woodpecker.cli.common.global_options import GLOBALS
+from woodpecker.cli.common.help import help_text, summary
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.unused_options import warn_of_unused
 from woodpecker.config.paths import PATHS
 from woodpecker.errors import InvalidRequest
 
-PANEL = "Options of every command"
 _BELOW_ZERO = re.compile(r"-\d")
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a command line
 # Other flags were released with the rule that the last of two opposites wins.
@@ -37,59 +38,24 @@ _ANY_BYTES = {
     *("--" + name.rpartition(".")[2].replace("_", "-") for name in PATHS),
 }  # fmt: skip
 
-Store = Annotated[
-    str | None,
-    typer.Option(
-        metavar="URL",
-        rich_help_panel=PANEL,
-        help="file:///dir, s3://bucket/prefix, gs://, az://, oss://, cos://, wp://host:port or a directory "
-        "(WOODPECKER_STORE; default: a directory under your data folder)",
-    ),
-]
-Metadata = Annotated[
-    str | None,
-    typer.Option(
-        metavar="URL",
-        rich_help_panel=PANEL,
-        help="another metadata store: etcd://host:port/prefix, or file:///dir for one machine",
-    ),
-]
-Buffer = Annotated[
-    str | None,
-    typer.Option(
-        metavar="URL",
-        rich_help_panel=PANEL,
-        help="local directory for open segments of a bucket",
-    ),
-]
-Output = Annotated[
-    str | None,
-    typer.Option(
-        "--output",
-        "-o",
-        metavar="table|json",
-        rich_help_panel=PANEL,
-        help="how results are printed",
-    ),
-]
-Trace = Annotated[
-    bool, typer.Option("--debug", rich_help_panel=PANEL, help="show the trace of an error")
-]
-GLOBALS: dict[str, Any] = {
-    "store": Store,
-    "metadata": Metadata,
-    "buffer": Buffer,
-    "output": Output,
-    "debug": Trace,
-}
 DEFAULTS: dict[str, Any] = {"debug": False}  # of the others: None
+
+
+class Subcommands(TyperGroup):
+    """What typer builds from a ``Group``."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  click's or typer's own
+        """Write the help in our own layout."""
+        rows = [(name, summary(command)) for name, command in self.commands.items()]
+        formatter.write(help_text(ctx, {"Commands": rows}))
 
 
 class Group(typer.Typer):
     """A group of related commands. Without arguments it prints its help."""
 
     def __init__(self, *, help: str, **settings: Any) -> None:  # noqa: ANN401  as typer.Typer
-        super().__init__(no_args_is_help=True, help=help, **settings)
+        settings.setdefault("cls", Subcommands)
+        super().__init__(no_args_is_help=True, help=help, rich_markup_mode=None, **settings)
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Any], Any]:  # noqa: ANN401
         """As ``typer.Typer.command``."""
@@ -156,6 +122,10 @@ def _check_values(ctx: typer.Context, values: Mapping[str, object]) -> None:
 
 class Command(TyperCommand):
     """A command that parses ``-1`` and ``-5m`` as arguments instead of as unknown options."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  click's or typer's own
+        """Write the help in our own layout."""
+        formatter.write(help_text(ctx, {}))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  click's or typer's own
         """As ever, with arguments below zero where no parser takes them for options."""

@@ -71,8 +71,9 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         raise typer.Exit(CODES.get(error.code, INTERNAL)) from None
     except usage.UsageError as error:
         if usage.is_help(error):
-            raise
-        _say(usage.told(error, typed))
+            print(error)
+        else:
+            _say(usage.told(error, typed))
         raise typer.Exit(USAGE) from None
     except BrokenPipeError:
         drop_stdout()

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from woodpecker.cli.common.help import sentence
 from woodpecker.config import SETTINGS, Setting
 
 
@@ -34,7 +35,9 @@ def with_settings(names: Sequence[str]) -> Callable[[Callable[..., None]], Calla
 
 def _flag(parameter: str, setting: Setting) -> inspect.Parameter:
     metavar = "N" if setting.high is not None else setting.bounds or "TEXT"
-    extra = [setting.bounds if setting.high is not None else "", setting.variable]
+    extra = [f"env: {setting.variable}"]
+    if setting.high is not None:
+        extra.append(f"range: {setting.bounds}")
     if setting.default is not None:
         extra.append(f"default: {setting.default}")
     return inspect.Parameter(
@@ -43,8 +46,6 @@ def _flag(parameter: str, setting: Setting) -> inspect.Parameter:
         default=None,
         annotation=Annotated[
             str | None,
-            typer.Option(
-                metavar=metavar, help=f"{setting.text} ({'; '.join(filter(None, extra))})"
-            ),
+            typer.Option(metavar=metavar, help=f"{sentence(setting.text)} [{'; '.join(extra)}]"),
         ],
     )

@@ -72,7 +72,7 @@ async def work_with_admin(
     is_named: bool = False,
 ) -> T:
     """The same within an event loop, the addresses being known; ``is_named``: from who types, not from a store."""
-    from woodpecker.app.streaming import make_dialer
+    from woodpecker.app.dialing import make_dialer
     from woodpecker.runtime.runtime import SystemRuntime
 
     runtime = SystemRuntime()
@@ -133,7 +133,7 @@ async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T
 
 async def way_to_service(session: Session) -> tuple[list[str], Access]:
     """Where the service is, and how to be let in."""
-    from woodpecker.app.streaming import service_addresses
+    from woodpecker.app.dialing import service_addresses
 
     given = session.config.text("streaming.address")
     if given is not None:
@@ -144,7 +144,7 @@ async def way_to_service(session: Session) -> tuple[list[str], Access]:
 
 async def way_from_store(store: Client, access: Access) -> tuple[list[str], Access]:
     """By its records. Raises: Unavailable: nobody is on record. InvalidRequest: the store is a copy."""
-    from woodpecker.app.streaming import addresses_of, make_dialer
+    from woodpecker.app.dialing import addresses_of, make_dialer
     from woodpecker.streaming.store_proof import refuse_copy
 
     addresses, access = await addresses_of(store), await access_from_store(store, access)
@@ -158,7 +158,7 @@ async def way_from_store(store: Client, access: Access) -> tuple[list[str], Acce
 
 async def access_from_store(store: Client, access: Access) -> Access:
     """Whoever has the store has the service: its own secret lies there."""
-    from woodpecker.app.streaming import access_of
+    from woodpecker.app.dialing import access_of
 
     if access.secret or access.key:
         return access

@@ -8,9 +8,13 @@ from typing import Annotated
 
 import typer
 
+from woodpecker.cli.common.help import sentence
 from woodpecker.config import bounds_text, parse_option
 from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound
+
+# More choices than this do not fit behind the name of a flag.
+MOST_CHOICES = 3
 
 
 def with_log_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -42,11 +46,19 @@ def with_log_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def _metavar(bound: Bound) -> str:
+    if _has_many_choices(bound):
+        return "NAME"
     return "NAME,NAME" if bound.is_list else "|".join(bound.choices) or "N"
+
+
+def _has_many_choices(bound: Bound) -> bool:
+    return len(bound.choices) > MOST_CHOICES
 
 
 def _help(name: str, bound: Bound) -> str:
     default = getattr(Options(), name)
-    shown = {"mode": "follows the store"}.get(name, "none" if default is None else str(default))
-    limits = "" if bound.choices or bound.is_list else f"{bounds_text(bound)}; "
-    return f"{bound.text} ({limits}default: {shown})"
+    shown = {"mode": "chosen by the store"}.get(name, "none" if default is None else str(default))
+    limits = "" if bound.choices or bound.is_list else f"range: {bounds_text(bound)}; "
+    if _has_many_choices(bound):
+        limits = f"choices: {bounds_text(bound)}; "
+    return f"{sentence(bound.text)} [{limits}default: {shown}]"

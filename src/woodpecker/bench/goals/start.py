@@ -1,0 +1,77 @@
+"""The CPU time that a short command takes from its start to its exit."""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+from woodpecker.bench.append import Say
+from woodpecker.bench.goals.table import Found, Goal
+from woodpecker.bench.pairs import Plan
+from woodpecker.bench.processes import HOST, child_environment, free_port, serving
+from woodpecker.errors import Unavailable
+
+HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")
+BY_STORE = Goal("`woodpecker channel list` with `--store`, CPU time", 800, " ms")
+BY_ADDRESS = Goal("`woodpecker channel list` with the service's address, CPU time", 800, " ms")
+
+WOODPECKER = (sys.executable, "-m", "woodpecker")
+RUNS_PER_PAIR = 3
+
+
+async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
+    """Run each command several times against one service, beside an empty Python program."""
+    runs = RUNS_PER_PAIR * plan.pairs
+    with TemporaryDirectory(dir=base) as directory:
+        store, port = str(Path(directory, "store")), free_port()
+        up = [*WOODPECKER, "up", "--store", store, "--port", str(port), "--kafka", "off"]
+        address = {"WOODPECKER_STREAMING_ADDRESS": f"{HOST}:{port}"}
+        async with serving(up, port, Path(directory, "up.log")):
+            say("starting commands")
+            # This waits until the service answers, which it does once the store names it.
+            await _cpu_ms([*WOODPECKER, "channel", "create", "orders"], address)
+            empty = await _median_ms([sys.executable, "-c", ""], {}, runs)
+            return [
+                Found(
+                    goal=goal,
+                    value=await _median_ms([*WOODPECKER, *words], variables, runs),
+                    limit=f"an empty Python program: {empty:.0f} ms",
+                )
+                for goal, words, variables in (
+                    (HELP, ["--help"], {}),
+                    (BY_STORE, ["channel", "list", "--store", store], {}),
+                    (BY_ADDRESS, ["channel", "list"], address),
+                )
+            ]
+
+
+async def _median_ms(argv: Sequence[str], variables: Mapping[str, str], runs: int) -> float:
+    return median([await _cpu_ms(argv, variables) for _ in range(runs)])
+
+
+async def _cpu_ms(argv: Sequence[str], variables: Mapping[str, str]) -> float:
+    """Run a program and return its user and system time. Raises: Unavailable: it has failed."""
+    inherited = {
+        name: value
+        for name, value in child_environment().items()
+        # An installed package has its bytecode, and the user's settings may name another service.
+        if name != "PYTHONDONTWRITEBYTECODE" and not name.startswith("WOODPECKER_")
+    }
+    before = _children_s()
+    process = await asyncio.create_subprocess_exec(
+        *argv, stdout=asyncio.subprocess.DEVNULL, env={**inherited, **variables}
+    )
+    if await process.wait():
+        raise Unavailable(f"`{' '.join(argv)}` has failed, for the reason above")
+    return 1000 * (_children_s() - before)
+
+
+def _children_s() -> float:
+    """Return the CPU time of all children that have ended, which leaves the service out."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime

@@ -1,0 +1,164 @@
+"""Lists the top-level commands, and imports each one only when it is used.
+
+``woodpecker --help`` prints this table without importing any command. To add a command, give its
+module a function ``add_to(app)`` and add a row here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+if TYPE_CHECKING:
+    from woodpecker.cli.common.commands import Group
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """A command as ``--help`` lists it.
+
+    ``source`` is the module below ``woodpecker.cli`` that registers the command, or a function
+    that registers a group whose commands come from several modules.
+    """
+
+    name: str
+    source: str | Callable[[Group], None]
+    summary: str
+
+
+def _channel(app: Group) -> None:
+    from woodpecker.cli.channel import channels, trim, verify
+
+    group = channels.add_to(app)
+    trim.add_to(group)
+    verify.add_to(group)
+
+
+def _log(app: Group) -> None:
+    from woodpecker.cli.common.commands import Group
+    from woodpecker.cli.log import logs, maintenance
+
+    group = Group(help="Create, inspect and maintain logs.")
+    logs.add_to(group)
+    maintenance.add_to(group)
+    app.add_typer(group, name="log")
+
+
+def _cluster(app: Group) -> None:
+    from woodpecker.cli.cluster import assignments, secret, status
+
+    group = assignments.add_to(app)
+    status.add_to(app, group)
+    secret.add_to(group)
+
+
+def _node(app: Group) -> None:
+    from woodpecker.cli.cluster import nodes, stream_serve
+
+    stream_serve.add_to(app, nodes.add_to(app))
+
+
+def _bench(app: Group) -> None:
+    from woodpecker.cli.dev import bench
+
+    app.add_typer(bench.app, name="bench")
+
+
+def _sim(app: Group) -> None:
+    from woodpecker.cli.dev import sim
+
+    app.add_typer(sim.app, name="sim")
+
+
+SECTIONS = {
+    "Run the service": (
+        Listed("up", "cluster.up", "Start the service, alone or as a member of a cluster."),
+        Listed("status", _cluster, "Show the health of the cluster and what needs attention."),
+        Listed("ui", "cluster.ui", "Open the web console for a store."),
+        Listed("doctor", "cluster.doctor", "Check that a store works, and measure its latency."),
+    ),
+    "Channels (Kafka topics)": (
+        Listed("channel", _channel, "Create, inspect, change and delete channels."),
+        Listed("produce", "channel.produce", "Send messages to a channel."),
+        Listed("consume", "channel.consume", "Print the messages of a channel."),
+        Listed("subscribe", "channel.consume", "Print messages and remember the position."),
+        Listed("subscription", "channel.subscriptions", "Manage subscriptions and work queues."),
+        Listed("group", "channel.groups", "Manage Kafka consumer groups."),
+        Listed("transaction", "channel.transactions", "Inspect and abort Kafka transactions."),
+        Listed("txn", "cluster.assignments", "Look up the outcome of a native transaction."),
+        Listed("broadcast", "channel.broadcast", "Send one message to several channels."),
+    ),
+    "Logs": (
+        Listed("log", _log, "Create, inspect and maintain logs."),
+        Listed("append", "log.append", "Append entries to a log."),
+        Listed("read", "log.read", "Print the entries of a log."),
+        Listed("cursor", "log.cursors", "Manage the saved positions of a log's readers."),
+        Listed("segment", "log.segments", "Inspect, close and seal the segments of a log."),
+    ),
+    "Backup": (
+        Listed("backup", "log.portable", "Copy the whole store to a directory."),
+        Listed("restore", "log.portable", "Restore a backup into a new store."),
+        Listed("export", "log.portable", "Write one log to a file."),
+        Listed("import", "log.portable", "Create a log from an exported file."),
+    ),
+    "Access control": (
+        Listed("user", "cluster.users", "Manage users and their permissions."),
+        Listed("quota", "cluster.quotas", "Limit throughput, storage, channels and consumers."),
+        Listed("audit", "cluster.audit", "Show administrative changes and refused requests."),
+    ),
+    "Cluster administration": (
+        Listed("cluster", _cluster, "Inspect, configure and upgrade the cluster."),
+        Listed("node", _node, "List, drain and remove nodes, or run a streaming node."),
+        Listed("assignment", "cluster.assignments", "Control which node leads which log."),
+        Listed("coordinator", _node, "Run a coordinator as a separate process."),
+        Listed("logstore", "cluster.logstore", "Run a LogStore node as a separate process."),
+    ),
+    "Help and tools": (
+        Listed("docs", "docs", "Print the manual."),
+        Listed("config", "config", "Show the settings and where they come from."),
+        Listed("plan", "log.plan", "Estimate the latency and monthly cost of a workload."),
+        Listed("bench", _bench, "Run benchmarks."),
+        Listed("dev", "dev.cluster", "Run a trial cluster on this machine."),
+        Listed("sim", _sim, "Test Woodpecker in a deterministic simulator."),
+    ),
+}
+
+
+class LazyCommands(Mapping[str, Any]):
+    """Maps names to commands, and builds a command when it is first looked up."""
+
+    def __init__(self) -> None:
+        self._listed = {each.name: each for section in SECTIONS.values() for each in section}
+        self._built: dict[str, Any] = {}
+
+    def __getitem__(self, name: str) -> Any:  # noqa: ANN401  click's or typer's own command
+        if name not in self._built:
+            self._built[name] = _build(self._listed[name])
+        return self._built[name]
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._listed
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._listed)
+
+    def __len__(self) -> int:
+        return len(self._listed)
+
+
+def _build(listed: Listed) -> object:
+    from woodpecker.cli.common.commands import Group
+
+    app = Group(help="")
+    if isinstance(listed.source, str):
+        import_module(f"woodpecker.cli.{listed.source}").add_to(app)
+    else:
+        listed.source(app)
+    # Building a command takes time, so drop the others that the same module has registered.
+    app.registered_commands = [each for each in app.registered_commands if each.name == listed.name]
+    app.registered_groups = [each for each in app.registered_groups if each.name == listed.name]
+    return typer.main.get_group(app).commands[listed.name]
