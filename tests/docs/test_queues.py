@@ -41,6 +41,23 @@ def test_without_asyncio(capsys):
     assert capsys.readouterr().out == "b'holiday.mp4' 480p\nb'holiday.mp4' 1080p\n"
 
 
+def _administer(shell):
+    """Continues on the server of ``test_the_commands``."""
+    (redrive,) = pages.blocks(PAGE, "sh", section="Dead letters")
+    (commands,) = pages.blocks(PAGE, "sh", section="Administration")
+    store = "export WOODPECKER_STORE=/tmp/woodpecker-queues\n"
+    describe = "woodpecker --output json subscription describe images other"
+    *lines, last = shell.run(f"{store}{redrive}\n{commands}\n{describe} | tr -d '\\n'").splitlines()
+    text = " ".join(" ".join(lines).split())
+    assert "dead letters sent back to images: 0" in text
+    assert "waiting 0 running 0 delayed 0 dead 0 workers 0 ack wait 30 s" in text.replace(":", "")
+    assert "ack wait: 120 s, max deliveries: 10, dead letters: images.failed" in text
+    assert "(shared) 2 0 0 0 0" in text
+    found = json.loads(last)
+    assert found["queue"]["waiting"] == found["lag"]["messages"] == 1
+    assert found["partitions"][0]["queue"] == found["queue"]
+
+
 def test_the_commands(shell):
     serve, use = pages.blocks(PAGE, "sh", section="From a shell")
     shell.move_ports(7300, 1)
@@ -55,3 +72,4 @@ def test_the_commands(shell):
     assert (first, second, unacknowledged) == ("a.png", "b.png", "a.png")
     assert json.loads(again)["delivery_count"] == 2
     assert "--ack-wait-s needs --shared" in refused
+    _administer(shell)

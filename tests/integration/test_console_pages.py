@@ -126,6 +126,48 @@ def test_a_subscription_is_reset_once_its_name_is_typed(browser: Browser, servic
         expect(row).to_contain_text("50", timeout=20_000)
 
 
+def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters(
+    browser: Browser, service: Serving
+) -> None:
+    async def work() -> None:
+        async with connect([service.address]) as client:
+            jobs = await client.create_channel("jobs", partitions=2)
+            async with jobs.partition(1).producer() as producer:
+                await producer.send_many([b"job"] * 10)
+            async with jobs.subscribe(
+                "resize", shared=True, max_deliveries=5, prefetch=0
+            ) as worker:
+                await worker.reject(await anext(worker))
+                await worker.nack([await anext(worker) for _ in range(2)], delay_s=3600)
+                await worker.flush()
+                await client.create_channel("failed", compact=True)
+                await jobs.alter_queue("resize", dead_letters="failed")
+                await worker.reject(await anext(worker))
+
+    done(work)
+    with watched(browser) as page:
+        page.goto(f"http://{service.http}/#/channels/jobs/subscriptions")
+        rows = page.get_by_role("region", name="Shared subscriptions").get_by_role("row")
+        expect(rows.first).to_have_text(
+            "SubscriptionPartitionWaitingRunningDelayedDeadWorkersDead lettersSettings",
+            timeout=20_000,
+        )
+        cells = [
+            "resize",
+            "all",
+            "6",
+            "0",
+            "2",
+            "1",
+            "0",
+            "failed",
+            "ack wait 30 s, at most 5 deliveries",
+        ]
+        expect(rows.nth(1).get_by_role("cell")).to_contain_text(cells, timeout=20_000)
+        expect(rows).to_have_count(4)
+        expect(page.get_by_role("alert")).to_contain_text("'failed' is compacted", timeout=20_000)
+
+
 def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
     browser: Browser, service: Serving
 ) -> None:

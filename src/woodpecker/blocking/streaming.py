@@ -403,6 +403,8 @@ class Channel(Shown):
     to_arrow = mirror_stream(channel_module.Channel.to_arrow)
     subscriptions = mirror(channel_module.Channel.subscriptions)
     describe_queue = mirror(channel_module.Channel.describe_queue)
+    alter_queue = mirror(channel_module.Channel.alter_queue)
+    redrive = mirror(channel_module.Channel.redrive)
     lag = mirror(channel_module.Channel.lag)
     reset_subscription = mirror(channel_module.Channel.reset_subscription)
     count = mirror(channel_module.Channel.count)

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.producer import Producer
     from woodpecker.streaming.client.queue_state import QueueState
+    from woodpecker.streaming.client.redrive import Redrive
     from woodpecker.streaming.client.shared import SharedSubscription
     from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
@@ -38,6 +39,7 @@ __all__ = [
     "Position",
     "Producer",
     "QueueState",
+    "Redrive",
     "SharedMessage",
     "SharedSubscription",
     "Standalone",
@@ -62,6 +64,7 @@ _HOMES = {
     "Position": "woodpecker.streaming.core.values",
     "Producer": "woodpecker.streaming.client.producer",
     "QueueState": "woodpecker.streaming.client.queue_state",
+    "Redrive": "woodpecker.streaming.client.redrive",
     "SharedMessage": "woodpecker.streaming.client.worker",
     "SharedSubscription": "woodpecker.streaming.client.shared",
     "Standalone": "woodpecker.streaming.standalone",

@@ -1,4 +1,4 @@
-"""``woodpecker subscription list|describe|reset|delete``."""
+"""``woodpecker subscription list|describe|alter|reset|redrive|delete``."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.queue_state import QueueState
+    from woodpecker.streaming.client.redrive import Redrive
     from woodpecker.streaming.client.subscription_admin import SubscriptionState
     from woodpecker.streaming.core.values import Position
 
@@ -40,7 +41,9 @@ def add_to(app: typer.Typer) -> None:
     group = Group(help="Subscriptions of a channel: how far they are, and moving them.")
     group.command("list")(list_subscriptions)
     group.command("describe")(describe)
+    group.command("alter")(alter)
     group.command("reset")(reset)
+    group.command("redrive")(redrive)
     group.command("delete")(delete)
     app.add_typer(group, name="subscription")
 
@@ -121,6 +124,67 @@ def describe(
             "only": "\n".join(map(one_line, wanted)),
         }
     )
+
+
+def alter(
+    ctx: typer.Context,
+    name: ChannelName,
+    cursor: CursorName,
+    *,
+    ack_wait_s: Annotated[
+        float | None,
+        typer.Option(
+            parser=amount("_s", 0, whole=False),
+            metavar="S",
+            help="deliver a message again if its worker is silent for so long",
+        ),
+    ] = None,
+    max_deliveries: Annotated[
+        int | None,
+        typer.Option(min=0, metavar="N", help="reject a message after so many; 0: no limit"),
+    ] = None,
+    dead_letters: Annotated[
+        str | None,
+        typer.Option(metavar="CHANNEL", help="where rejected messages go; '': drop them"),
+    ] = None,
+) -> None:
+    """Change the settings of a shared subscription."""
+    session: Session = ctx.obj
+    if (ack_wait_s, max_deliveries, dead_letters) == (None, None, None):
+        raise typer.BadParameter("give --ack-wait-s, --max-deliveries or --dead-letters")
+    session.writable()
+
+    async def work(client: StreamingClient) -> QueueState:
+        return await (await client.open_channel(name)).alter_queue(
+            cursor, ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters
+        )
+
+    queue = with_streaming(session, work)
+    settings = ", ".join(f"{what}: {value}" for what, value in _settings(queue).items())
+    session.report({"cursor": cursor, "queue": queue}, f"subscription {cursor} has {settings}")
+
+
+def redrive(
+    ctx: typer.Context,
+    name: ChannelName,
+    cursor: CursorName,
+    dead_letters: Annotated[
+        str | None,
+        typer.Option(metavar="CHANNEL", help="take them from here, not from its present one"),
+    ] = None,
+) -> None:
+    """Send the dead letters of a shared subscription back. Every reader of the channel gets them."""
+    session: Session = ctx.obj
+    session.writable()
+
+    async def work(client: StreamingClient) -> Redrive:
+        return await (await client.open_channel(name)).redrive(cursor, dead_letters=dead_letters)
+
+    done = with_streaming(session, work)
+    text = f"dead letters sent back to {name}: {done.messages}"
+    if done.skipped:
+        text += f"; skipped, because their key or headers are too large: {done.skipped}"
+    session.report({"cursor": cursor, "messages": done.messages, "skipped": done.skipped}, text)
 
 
 def reset(

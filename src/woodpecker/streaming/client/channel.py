@@ -32,8 +32,7 @@ from woodpecker.streaming.client.places import (
 )
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.queue_admin import describe_queue
-from woodpecker.streaming.client.queue_state import QueueState
+from woodpecker.streaming.client.queue_admin import QueueAdmin
 from woodpecker.streaming.client.shared import SharedSubscription
 from woodpecker.streaming.client.shared_opening import SharedOptions
 from woodpecker.streaming.client.subscription_admin import (
@@ -54,7 +53,7 @@ if TYPE_CHECKING:
     from woodpecker.arrow.stream import ArrowStream
 
 
-class Channel:
+class Channel(QueueAdmin):
     """One named channel. Cheap: make as many as you like.
 
     It stands for what had this name when it was opened: when that is deleted, calls raise NotFound, even if
@@ -74,8 +73,7 @@ class Channel:
         """Made by the client. ``others``: partitions above 0; none: this is one partition."""
         self._parts = [Channel(env, lanes, one) for one in (info, *others)] if others else []
         self.partitions = 1 + len(others)
-        self._env = env
-        self._lanes = lanes
+        super().__init__(env, lanes, (info, *others))
         self._info = info
         self.name = info.name
         self.attributes = dict(info.attributes)
@@ -327,8 +325,7 @@ class Channel:
             self._check_places(start)
         begin = parse_lasting_start(start, self._env.runtime.now_us())
         request = options.request(cursor, begin, None if where is None else as_where(where))
-        infos = [part._info for part in self._parts or [self]]  # noqa: SLF001  they are channels too
-        return SharedSubscription(self._env, self._lanes.work, infos, request, prefetch)
+        return SharedSubscription(self._env, self._lanes.work, self._infos, request, prefetch)
 
     def _subscribe_alone(self, cursor: str, start: StartInput, where: Where | None) -> Subscription:
         if self._parts:
@@ -424,20 +421,9 @@ class Channel:
         if not self._parts:
             await self._standing.delete(cursor)
 
-    async def describe_queue(self, cursor: str) -> QueueState:
-        """Return the settings and counts of a shared subscription, summed over the partitions.
-
-        Raises: NotFound, Unavailable; InvalidRequest: the subscription is not shared.
-        """
-        return await describe_queue(self._admins, cursor)
-
-    @property
-    def _admins(self) -> list[SubscriptionAdmin]:
-        return [part._standing for part in self._parts or [self]]  # noqa: SLF001  its own parts
-
     @property
     def _standing(self) -> SubscriptionAdmin:
-        return SubscriptionAdmin(self._env, self._lanes.consume(self.pchannel), self._info)
+        return self._admin_of(self._info)
 
     async def read_point(self, *, stable: bool = False) -> Position:
         """Where one must have read to, to have seen all that was acknowledged before this call.

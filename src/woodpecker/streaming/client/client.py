@@ -14,6 +14,7 @@ from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.lanes import Lanes
+from woodpecker.streaming.client.locating import locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, as_bytes
 from woodpecker.streaming.client.policy import (
     Compaction,
@@ -23,7 +24,6 @@ from woodpecker.streaming.client.policy import (
     settings_in,
 )
 from woodpecker.streaming.client.routing import Routing
-from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import (
@@ -32,14 +32,12 @@ from woodpecker.streaming.requests import (
     CreateChannel,
     DeleteChannel,
     ListChannels,
-    Locate,
 )
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 TIMEOUT_S = 60.0
 CREATE_AT_ONCE = 128
-FIRST_PARTITION = ":0"
 
 
 class StreamingClient:
@@ -221,16 +219,8 @@ class StreamingClient:
     async def open_channel(self, name: str) -> Channel:
         """Open an existing channel, or one of its partitions: ``orders:3``. Raises: NotFound, Unavailable."""
         lanes = self._check()
-        check_name(name, "channel")
-        wanted = [name]
-        if name.endswith(FIRST_PARTITION):
-            wanted.append(name.removesuffix(FIRST_PARTITION))
-        found = await ask_coordinator(self._env, Locate(names=wanted), f"open channel {name!r}")
-        for info in found.channels:
-            if info.name == name:
-                return await self._opened(info)
-            return Channel(self._env, lanes, info)  # its first partition alone
-        raise NotFound(f"there is no channel {name!r}; create_channel() makes one")
+        first, *others = await locate(self._env, name)
+        return Channel(self._env, lanes, first, others)
 
     async def alter_channel(
         self,
@@ -271,15 +261,7 @@ class StreamingClient:
     async def _opened(self, info: ChannelInfo) -> Channel:
         """With all of its partitions."""
         lanes = self._check()
-        if info.partitions == 1:
-            return Channel(self._env, lanes, info)
-        names = [partition_name(info.name, number) for number in range(1, info.partitions)]
-        what = f"open partitions of channel {info.name!r}"
-        found = (await ask_coordinator(self._env, Locate(names=names), what)).channels
-        if len(found) < len(names):
-            raise NotFound(f"channel {info.name!r} is being deleted")
-        by_name = {one.name: one for one in found}
-        return Channel(self._env, lanes, info, [by_name[one] for one in names])
+        return Channel(self._env, lanes, info, (await partitions_of(self._env, info))[1:])
 
     async def list_channels(self, prefix: str = "") -> list[str]:
         """Names of the channels beginning with ``prefix``, sorted. Raises: Unavailable."""

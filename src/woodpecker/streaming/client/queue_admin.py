@@ -1,4 +1,4 @@
-"""Describes and changes a shared subscription in all partitions of its channel."""
+"""The methods of a channel that only shared subscriptions have."""
 
 from __future__ import annotations
 
@@ -6,32 +6,102 @@ import asyncio
 from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.lanes import Lanes
+from woodpecker.streaming.client.locating import locate
+from woodpecker.streaming.client.policy import compaction_of
 from woodpecker.streaming.client.queue_state import QueueState, state_of, total_of
+from woodpecker.streaming.client.redrive import Redrive, Redriving
+from woodpecker.streaming.client.shared_opening import SharedOptions, open_all
 from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
+from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.queue_requests import QueueReport
+from woodpecker.streaming.requests import Channel as ChannelInfo
 
 
-async def describe_queue(parts: Sequence[SubscriptionAdmin], name: str) -> QueueState:
-    """Return the sum over the partitions. Raises: NotFound, InvalidRequest, Unavailable."""
-    return total_of([state_of(report) for _, report in await _reports(parts, name)])
+class QueueAdmin:
+    """The base of ``Channel``. Every method may raise NotFound or Unavailable.
 
+    They raise InvalidRequest if the subscription is not shared, or a permission is missing.
+    """
 
-async def _reports(
-    parts: Sequence[SubscriptionAdmin], name: str
-) -> list[tuple[SubscriptionAdmin, QueueReport]]:
-    """Return the partitions that have the queue. New ones lack it until a worker connects."""
-    if not isinstance(name, str) or not name:
-        raise InvalidRequest(f"a subscription name must be a non-empty str, not {name!r}")
-    lists = await asyncio.gather(*(part.queues(name) for part in parts))
-    found = [(part, one) for part, reports in zip(parts, lists, strict=True) for one in reports]
-    if found:
-        return found
-    if any(state.cursor == name for state in await parts[0].states()):
-        raise InvalidRequest(
-            f"subscription {name!r} is not shared, so it has no workers, settings or dead letters"
+    def __init__(self, env: Environment, lanes: Lanes, partitions: Sequence[ChannelInfo]) -> None:
+        self._env = env
+        self._lanes = lanes
+        self._infos = partitions
+
+    async def describe_queue(self, cursor: str) -> QueueState:
+        """Return the settings and counts of a shared subscription, summed over the partitions."""
+        return total_of([state_of(report) for _, report in await self._reports(cursor)])
+
+    async def alter_queue(
+        self,
+        cursor: str,
+        *,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+    ) -> QueueState:
+        """Change the settings of a shared subscription that are given. See ``subscribe``.
+
+        Raises: OutcomeUnknown: some partitions may have changed, so repeat the call.
+        """
+        options = SharedOptions(
+            ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters
         )
-    channel = parts[0].channel
-    raise NotFound(
-        f"channel {channel!r} has no subscription {name!r}: "
-        f"see `woodpecker subscription list {channel}`"
-    )
+        request = options.request(cursor, None, None)
+        await open_all(self._env, [info for info, _ in await self._reports(cursor)], request)
+        return await self.describe_queue(cursor)
+
+    async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
+        """Send the dead letters of a shared subscription back to this channel, as new messages.
+
+        Every reader of the channel gets them. Letters that an earlier call has sent back are left
+        out, and so are those that arrive during the call.
+
+        Args:
+            dead_letters: the channel that holds them, if it is not the subscription's present one.
+        Raises: Fenced: another call for this subscription has begun. The errors of ``Producer``.
+        """
+        first = self._infos[0]
+        if first.topic or first.partitions > len(self._infos):
+            raise InvalidRequest(
+                f"dead letters go back to a whole channel: open {first.topic or first.name!r}"
+            )
+        target = (await self.describe_queue(cursor)).dead_letters
+        if not (target := dead_letters or target):
+            raise InvalidRequest(
+                f"subscription {cursor!r} has no dead-letter channel, so nothing was kept"
+            )
+        # Partitions may have been added, or compaction turned on, since this handle was opened.
+        sources = await locate(self._env, first.name)
+        if sources[0].vcid != first.vcid:
+            raise NotFound(gone(first.vcid).message)
+        if compaction_of(sources[0]) is not None:
+            raise InvalidRequest(
+                f"channel {first.name!r} is compacted, so an old message that is sent again would "
+                f"replace the newest value of its key: read {target!r} and send what is still valid"
+            )
+        holders = [self._admin_of(info) for info in await locate(self._env, target)]
+        return await Redriving(self._env, self._lanes, sources, cursor).run(holders)
+
+    def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:
+        return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
+
+    async def _reports(self, name: str) -> list[tuple[ChannelInfo, QueueReport]]:
+        """Return the partitions that have the queue. New ones lack it until a worker connects."""
+        if not isinstance(name, str) or not name:
+            raise InvalidRequest(f"a subscription name must be a non-empty str, not {name!r}")
+        lists = await asyncio.gather(*(self._admin_of(info).queues(name) for info in self._infos))
+        found = [(info, one) for info, ones in zip(self._infos, lists, strict=True) for one in ones]
+        if found:
+            return found
+        first = self._infos[0]
+        if any(state.cursor == name for state in await self._admin_of(first).states()):
+            raise InvalidRequest(
+                f"subscription {name!r} is not shared, so it has no workers, settings or dead letters"
+            )
+        raise NotFound(
+            f"channel {first.name!r} has no subscription {name!r}: "
+            f"see `woodpecker subscription list {first.name}`"
+        )

@@ -45,7 +45,7 @@ class SharedOptions:
                 f"{given[0]} is an option of shared subscriptions: add shared=True"
             )
 
-    def request(self, name: str, start: Start, where: Where | None) -> OpenShared:
+    def request(self, name: str, start: Start | None, where: Where | None) -> OpenShared:
         """Return the request for these options, without a partition. Raises: InvalidRequest."""
         check_count("prefetch", self.prefetch, 0, PREFETCH_MAX)
         check_count("max_deliveries", self.max_deliveries, 0, DELIVERIES_MAX)
@@ -99,9 +99,9 @@ async def open_everywhere(
         try:
             state = await _open_with_target(env, first, replace(request, start=None))
         except NotFound:
-            await _open_all(env, others, request)
+            await open_all(env, others, request)
         else:
-            await _open_all(env, others, _inheriting(request.name, state))
+            await open_all(env, others, _inheriting(request.name, state))
             return state
     return await _open_with_target(env, first, request)
 
@@ -124,7 +124,7 @@ async def open_added(
         return []
     added = [found[one] for one in names]
     state = await _open(env, first, OpenShared(pchannel="", vcid=0, name=name))
-    await _open_all(env, added, _inheriting(name, state))
+    await open_all(env, added, _inheriting(name, state))
     return added
 
 
@@ -142,9 +142,10 @@ def _inheriting(name: str, state: SharedState) -> OpenShared:
     )
 
 
-async def _open_all(
+async def open_all(
     env: Environment, partitions: Sequence[ChannelInfo], request: OpenShared
 ) -> None:
+    """Send the request to each of these partitions, and raise the first error once all have ended."""
     opening = (_open_with_target(env, info, request) for info in partitions)
     for outcome in await asyncio.gather(*opening, return_exceptions=True):
         if isinstance(outcome, BaseException):

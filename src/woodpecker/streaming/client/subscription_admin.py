@@ -101,7 +101,6 @@ class SubscriptionAdmin:
         self._lane = lane
         self._info = info
         self._what = f"subscriptions of channel {info.name!r}"
-        self.channel = info.name
 
     async def all(self) -> list[SubscriptionState]:
         """Return all subscriptions, sorted by name."""

@@ -77,8 +77,8 @@ const settingsOf = (queue) =>
 // What needs an operator's attention, one sentence each.
 const troublesOf = (name, queue) =>
   [
-    queue.trouble && `${name}: ${count(queue.rejected)} dead letters cannot be sent: ${queue.trouble}`,
-    queue.is_at_limit && `${name}: too many messages are unfinished, so no new ones are delivered.`,
+    queue.trouble && `The dead letters of ${name} (${count(queue.rejected)}) cannot be sent: ${queue.trouble}`,
+    queue.is_at_limit && `Subscription ${name} has too many unfinished messages, so it delivers no new ones.`,
   ].filter(Boolean);
 
 // Each shared subscription has a row with its sums, followed by a row for each of several partitions.

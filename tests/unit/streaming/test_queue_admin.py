@@ -1,0 +1,190 @@
+"""Shared subscriptions are listed, measured, changed, reset and deleted, and hold their messages."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from prometheus_client import CollectorRegistry
+from tests.unit.kafka.service_kit import a_service, batch
+from tests.unit.streaming.test_colon_names import service as service_with_ann
+from tests.unit.streaming.test_dead_letters import reject, send, two_members, when
+
+import woodpecker as wp
+from woodpecker.observability.prometheus import PrometheusObserver
+from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.queue_requests import CreateQueue
+from woodpecker.testing.virtual import on_virtual_time
+
+
+def counts(state):
+    return state.waiting, state.running, state.delayed, state.dead
+
+
+async def leave_one_of_each(workers):
+    """Finish the second message, and leave one running, one delayed and one dead."""
+    running, finished, delayed, dead = [await anext(workers) for _ in range(4)]
+    await workers.ack(finished)
+    await workers.nack(delayed, delay_s=3600)
+    await workers.reject(dead)
+    await workers.flush()
+    return running
+
+
+@on_virtual_time
+async def test_counts_are_shown_per_partition_summed_and_as_metrics():
+    registry = CollectorRegistry()
+    async with two_members(PrometheusObserver(registry)) as service:
+        jobs = await service.client.create_channel("jobs", partitions=2)
+        await send(jobs.partition(1), *[b"12345"] * 6)
+        async with jobs.subscribe("audit"):
+            pass
+        options = {"ack_wait_s": 600, "max_deliveries": 3, "dead_letters": "failed", "prefetch": 0}
+        async with jobs.subscribe("resize", shared=True, **options) as workers:
+            running = await leave_one_of_each(workers)
+            total = await when(jobs, lambda state: state.dead)
+            assert (counts(total), total.workers, total.is_at_limit) == ((2, 1, 1, 1), 1, False)
+            assert (total.ack_wait_s, total.max_deliveries, total.dead_letters) == (
+                600,
+                3,
+                "failed",
+            )
+
+            found = await jobs.subscriptions()
+            assert [
+                (one.name, one.partition, one.queue and counts(one.queue)) for one in found
+            ] == [
+                ("audit", 0, None),
+                ("audit", 1, None),
+                ("resize", 0, (0, 0, 0, 0)),
+                ("resize", 1, (2, 1, 1, 1)),
+            ]
+            assert found[-1].position == running.position
+            lag = await jobs.lag("resize")
+            assert (lag.messages, lag.bytes, lag.is_exact) == (4, 20, True)
+
+            await asyncio.sleep(6)
+            name, pchannel = "woodpecker_stream_queue_messages", jobs.partition(1).pchannel
+            assert [
+                registry.get_sample_value(name, {"pchannel": pchannel, "state": state})
+                for state in ("waiting", "running", "delayed", "dead", "rejected")
+            ] == [2, 1, 1, 1, 0]
+
+
+@on_virtual_time
+async def test_the_lag_is_exact_within_a_kafka_batch():
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        await service.connect().produce("jobs", batch(*[b"x"] * 7))
+        async with jobs.subscribe("resize", shared=True) as workers:
+            await workers.ack(await anext(workers))
+            await leave_one_of_each(workers)
+        assert (await jobs.lag("resize")).messages == 4
+
+
+@on_virtual_time
+async def test_reset_alter_and_delete_reach_every_partition():
+    async with service_with_ann("db*") as (ann, _, _):
+        jobs = await ann.open_channel("db")
+        for number in range(2):
+            await send(jobs.partition(number), b"a", b"b")
+        await reject(jobs, 4)
+        assert (await jobs.lag("resize")).messages == 0
+        first = await anext(jobs.partition(0).consume())
+        assert await jobs.reset_subscription("resize", "earliest") == first.position
+        assert counts(await jobs.describe_queue("resize")) == (4, 0, 0, 4)
+        await jobs.reset_subscription("resize", "latest")
+        assert (await jobs.describe_queue("resize")).waiting == 0
+
+        before = await jobs.describe_queue("resize")
+        after = await jobs.alter_queue("resize", ack_wait_s=1.5, dead_letters="db.failed")
+        assert after == replace(before, ack_wait_s=1.5, dead_letters="db.failed")
+        assert {one.queue.ack_wait_s for one in await jobs.subscriptions()} == {1.5}
+        for wrong in ({"dead_letters": "hidden"}, {"dead_letters": "db:1"}, {"ack_wait_s": 0}):
+            with pytest.raises(wp.InvalidRequest):
+                await jobs.alter_queue("resize", **wrong)
+        assert await jobs.describe_queue("resize") == after
+
+        await jobs.delete_subscription("resize")
+        assert await jobs.subscriptions() == []
+        for attempt in (jobs.describe_queue("resize"), jobs.alter_queue("resize", ack_wait_s=1)):
+            with pytest.raises(wp.NotFound, match="subscription list db"):
+                await attempt
+        async with jobs.subscribe("resize"):
+            with pytest.raises(wp.InvalidRequest, match="not shared"):
+                await jobs.describe_queue("resize")
+
+
+@on_virtual_time
+async def test_a_trim_can_stop_at_a_queue_and_otherwise_names_it():
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        await send(jobs, b"a", b"b", b"c")
+        await reject(jobs, 1)
+        held = await jobs.trim("latest", hold=True)
+        assert (held.messages, held.held_by) == (1, "resize")
+        assert (await jobs.trim("latest")).behind == ("resize",)
+        assert (await jobs.lag("resize")).messages == 0
+
+
+QUICK = {
+    "archive_interval_ms": 5_000,
+    "archive_min_age_ms": 5_000,
+    "checkpoint_age_ms": 5_000,
+    "free_patience_ms": 0,
+    "cursor_hold_s": 400,
+    "beat_ms": 10_000,
+    "session_ttl_ms": 30_000,
+}
+
+
+async def expiring(service, has_archive):
+    """A channel with three messages that expire after ten seconds."""
+    if has_archive:
+        await service.client.create_channels(["neighbour.1", "neighbour.2"])
+    jobs = await service.client.create_channel("jobs", retention_age_s=10)
+    await send(jobs, b"a", b"b", b"c")
+    return jobs
+
+
+async def wait_while_writing(jobs, seconds):
+    """A log is only trimmed behind newer checkpoints, and those need news."""
+    for _ in range(seconds // 20):
+        await send(jobs, b"later")
+        await asyncio.sleep(20)
+
+
+async def first_job(jobs):
+    await send(jobs, b"later")
+    async with jobs.subscribe("resize", shared=True, prefetch=0) as workers:
+        return (await anext(workers)).payload
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("has_archive", [True, False])
+@on_virtual_time
+async def test_a_queue_holds_unfinished_messages_for_a_limited_time(has_archive):
+    async with two_members(**QUICK) as service:
+        jobs = await expiring(service, has_archive)
+        await reject(jobs, 1)
+        await wait_while_writing(jobs, 200)
+        assert await first_job(jobs) == b"b"
+        await wait_while_writing(jobs, 360)
+        assert await first_job(jobs) == b"later"
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("has_archive", [True, False])
+@on_virtual_time
+async def test_the_queue_of_a_share_group_holds_nothing(has_archive):
+    async with two_members(**QUICK) as service:
+        jobs = await expiring(service, has_archive)
+        request = CreateQueue(
+            pchannel=jobs.pchannel, vcid=jobs.vcid, name="resize",
+            ack_wait_ms=30_000, max_deliveries=5, is_committed=True,
+        )  # fmt: skip
+        await ask_owner(service.client.environment, jobs.pchannel, request, "create")
+        assert not (await jobs.describe_queue("resize")).holds_retention
+        await wait_while_writing(jobs, 200)
+        assert await first_job(jobs) == b"later"
