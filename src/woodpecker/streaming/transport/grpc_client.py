@@ -297,7 +297,10 @@ class GrpcStream:
         open_stream: Any = channel.stream_stream(method.path)
         headers = self._identity.headers(address, method.path)
         self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
-        route = self._route = grpc_route.Route(self._call, dialer.settings, is_client=True)
+        least_bytes = grpc_route.WORK_FRAME_BYTES if method is STREAMS[StreamKind.WORK] else 0
+        route = self._route = grpc_route.Route(
+            self._call, dialer.settings, is_client=True, least_frame_bytes=least_bytes
+        )
         self._call.add_done_callback(lambda _: route.cut())
         dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
 

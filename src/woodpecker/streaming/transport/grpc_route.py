@@ -23,20 +23,27 @@ from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 HEADER = "wp-direct"
 LEAVING = b"\xf8\x7f\x01"  # to protobuf: field 2047, which no frame has
+# Workers exchange many small frames, and gRPC costs CPU time for each, whatever its size.
+WORK_FRAME_BYTES = 8 << 10
 
 
 class Route:
     """Encoded frames of one side of ``call``. One task reads, one writes; both may raise ConnectionError.
 
+    Args:
+        least_frame_bytes: a smaller frame counts as this much towards ``busy``.
     Attributes:
         busy: set when so much has passed that a direct connection pays.
     """
 
-    def __init__(self, call: Any, settings: GrpcSettings, *, is_client: bool) -> None:
+    def __init__(
+        self, call: Any, settings: GrpcSettings, *, is_client: bool, least_frame_bytes: int = 0
+    ) -> None:
         self.busy = asyncio.Event()
         self._call = call
         self._settings = settings
         self._passed_bytes = 0
+        self._least_frame_bytes = least_frame_bytes
         self._direct: Direct | None = None
         self._reads: Direct | None = None
         self._writes: Direct | None = None
@@ -98,7 +105,7 @@ class Route:
             self._direct.abort()
 
     def _counted(self, frame: bytes) -> bytes:
-        self._passed_bytes += len(frame)
+        self._passed_bytes += max(len(frame), self._least_frame_bytes)
         if self._passed_bytes >= self._settings.direct_from_bytes:
             self.busy.set()
         return frame

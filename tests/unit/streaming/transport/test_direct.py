@@ -11,7 +11,7 @@ from woodpecker.bench.processes import free_port
 from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming import frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import direct, direct_port
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
@@ -105,6 +105,25 @@ async def test_a_late_reader_whose_process_has_forked_gets_the_end_whole():
             assert isinstance(await stream.receive(), frames.Data)
         assert (await refused(stream.receive())).refusal == REFUSAL
         os.close(inherited)
+
+
+async def test_a_few_dozen_small_frames_make_a_workers_stream_busy():
+    async def confirm(stream):
+        while (frame := await stream.receive()) is not None:
+            await stream.send(work_frames.Settled(worker=1, number=frame.total))
+
+    server = GrpcServer("127.0.0.1:0", SystemRuntime(), None, GrpcSettings())
+    dialer = GrpcDialer(SystemRuntime(), None, GrpcSettings())
+    try:
+        await server.start(Service(work=confirm).all, 0)
+        stream = dialer.endpoint(server.address).work()
+        for total in range(1, 21):
+            await stream.send(work_frames.Demand(worker=1, total=total))
+            assert (await stream.receive()).number == total
+        assert stream._route.busy.is_set()
+    finally:
+        await dialer.close()
+        await server.close()
 
 
 async def test_an_idle_connection_gives_its_buffer_back(monkeypatch):
