@@ -39,6 +39,7 @@ PARTS = (
     "freeing",
     "bill",
     "workers",
+    "queues",
     "start",
 )
 RESULT = "result.json"

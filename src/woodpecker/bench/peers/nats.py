@@ -33,6 +33,8 @@ class Running:
     stream: Any
     settings: str
     pid: int
+    address: str = ""
+    version: str = ""
 
     async def append(self, payload: bytes) -> object:
         """One message, acknowledged."""
@@ -61,6 +63,11 @@ class Running:
         await found.unsubscribe()
 
 
+def is_older(version: str, than: list[int]) -> bool:
+    """Return whether a version such as ``v2.9.10`` comes before ``than``."""
+    return list(map(int, re.findall(r"\d+", version))) < than
+
+
 @asynccontextmanager
 async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[Running]:
     """A server with one stream. Raises: NotHere.
@@ -69,7 +76,7 @@ async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[
     """
     server = find_program("nats-server", HOW_TO_GET)
     version = server_version(server).rpartition(" ")[2]
-    if list(map(int, re.findall(r"\d+", version))) < SYNCS_FROM:
+    if is_older(version, SYNCS_FROM):
         raise NotHere(f"its server {version} cannot sync each message: {HOW_TO_GET}")
     nats = client_library("nats", "nats-py")
     kind = "synced" if is_synced else "cached"
@@ -90,7 +97,7 @@ async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[
             else "sync_interval as it comes, two minutes (acknowledged from memory)"
         )
         settings = f"{version}, 1 server, stream on disk, {worth}; nats-py, up to {PENDING} pending"
-        yield Running(stream, settings, process.pid)
+        yield Running(stream, settings, process.pid, f"{HOST}:{port}", version)
         await connection.close()
 
 

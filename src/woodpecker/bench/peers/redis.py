@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 from woodpecker.bench.peers.base import (
@@ -33,10 +34,18 @@ class _Stream:
             return await pipeline.execute()
 
 
+@dataclass(frozen=True, slots=True)
+class Running:
+    """A server that syncs its append-only file before it responds."""
+
+    port: int
+    pid: int
+    version: str
+
+
 @asynccontextmanager
-async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
-    """See ``Starter``."""
-    library = client_library("redis.asyncio", "redis")
+async def running(place: PeerPlace) -> AsyncIterator[Running]:
+    """Start a server. Raises: NotHere."""
     server = find_program("redis-server", "apt-get install redis-server")
     version = server_version(server).split()[2].removeprefix("v=")
     port, directory = free_port(), place.directory / "redis"
@@ -47,18 +56,26 @@ async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
     }  # fmt: skip
     argv = [server, *(word for name, value in flags.items() for word in (f"--{name}", value))]
     async with serving(argv, port, place.directory / "redis.log") as process:
+        yield Running(port, process.pid, version)
+
+
+@asynccontextmanager
+async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
+    """See ``Starter``."""
+    library = client_library("redis.asyncio", "redis")
+    async with running(place) as server:
         pool = library.BlockingConnectionPool(
-            host=HOST, port=port, max_connections=CONNECTIONS, timeout=None
+            host=HOST, port=server.port, max_connections=CONNECTIONS, timeout=None
         )
         redis = library.Redis.from_pool(pool)
         yield [
             Peer(
                 name="Redis stream",
-                settings=f"{version}, 1 server, XADD, "
+                settings=f"{server.version}, 1 server, XADD, "
                 "appendonly yes, appendfsync always (synced once a turn of its loop, before the answers); "
                 f"redis-py, up to {CONNECTIONS} connections, pipelines for batches",
                 log=_Stream(redis),
-                pids=[process.pid],
+                pids=[server.pid],
             )
         ]
         await redis.aclose()
