@@ -104,6 +104,8 @@ kill: $(DEV)
 	@$(FAULTS) archive
 	@$(FAULTS) archive --mode object
 	@$(FAULTS) transactions --strikes 100
+	@$(FAULTS) queues
+	@$(FAULTS) queues --ordered key
 	@$(FAULTS) fight --store file
 	@$(FAULTS) fight --store object
 	@$(FAULTS) fight --store quorum

@@ -28,6 +28,7 @@ from woodpecker.testing.internal.faults.outage import outages
 from woodpecker.testing.internal.faults.partition import CLIENTS, hosts, partitions
 from woodpecker.testing.internal.faults.paused import paused
 from woodpecker.testing.internal.faults.places import MODES
+from woodpecker.testing.internal.faults.queues import QueuePlan, queues
 from woodpecker.testing.internal.faults.streaming import streaming
 from woodpecker.testing.internal.faults.streaming_members import streaming_members
 from woodpecker.testing.internal.faults.transactions import transactions
@@ -89,6 +90,19 @@ async def _run(arguments: argparse.Namespace, directory: Path, seed: int, comman
             return await outages(
                 directory, metadata=metadata, times=times, seed=seed, command=command
             )
+        case "archive" | "transactions" | "queues":
+            return await _run_feature(arguments, directory, seed, command)
+        case "exit":
+            return await clean_exit(directory, kind=store, times=times, seed=seed, command=command)
+        case _:
+            return await _run_cluster(arguments, directory, seed, command)
+
+
+async def _run_feature(
+    arguments: argparse.Namespace, directory: Path, seed: int, command: str
+) -> Report:
+    """Run one feature of the streaming service on three members."""
+    match arguments.run:
         case "archive":
             return await archive_kills(
                 directory, kills=arguments.kills, mode=arguments.mode, seed=seed, command=command
@@ -96,10 +110,14 @@ async def _run(arguments: argparse.Namespace, directory: Path, seed: int, comman
         case "transactions":
             strikes = arguments.strikes
             return await transactions(directory, strikes=strikes, seed=seed, command=command)
-        case "exit":
-            return await clean_exit(directory, kind=store, times=times, seed=seed, command=command)
         case _:
-            return await _run_cluster(arguments, directory, seed, command)
+            plan = QueuePlan(
+                seconds=arguments.seconds,
+                workers=arguments.workers,
+                is_ordered=arguments.ordered is not None,
+                kafka_jars=arguments.kafka_jars,
+            )
+            return await queues(directory, plan, seed=seed, command=command)
 
 
 async def _run_cluster(
@@ -246,6 +264,14 @@ def _add_service_runs(
     copying = add_parser("archive", parents=[common], help="kill members that archive")
     copying.add_argument("--kills", type=int, default=20)
     copying.add_argument("--mode", choices=("file", "object", "quorum"), default="quorum")
+    working = add_parser("queues", parents=[common], help="a work queue loses workers and members")
+    working.add_argument("--seconds", type=float, default=180, help="of killing")
+    working.add_argument("--workers", type=int, default=10)
+    working.add_argument("--ordered", choices=("key",), help="also check the order of each key")
+    working.add_argument(
+        "--kafka-jars", type=Path, metavar="DIR",
+        help="kafka-clients 4.1 or newer; every third worker is then a share consumer in Java",
+    )  # fmt: skip
 
 
 if __name__ == "__main__":

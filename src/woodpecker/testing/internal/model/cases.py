@@ -60,7 +60,9 @@ class Part:
 
 def world_row(world: World, result: Result) -> str:
     """A row of the table of worlds, in Markdown."""
-    ending = "holds" if world.holds(result) else "not complete" if result.fault is None else "BROKEN"
+    ending = (
+        "holds" if world.holds(result) else "not complete" if result.fault is None else "BROKEN"
+    )
     cells = (world.name, f"{result.states:,}", f"{result.moves:,}", f"{result.depth}",
              f"{result.seconds:.1f}", ending)  # fmt: skip
     return f"| {' | '.join(cells)} |"
