@@ -103,7 +103,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         answer_for: Callable[[Session], Answer],
         runtime: Runtime,
         listener: str,
-        connections: set[KafkaConnection],
+        connections: dict[KafkaConnection, None],
         received: bytearray,
         borrowed_bytes: Callable[[], int] = lambda: 0,
         limit_log: LimitLog | None = None,
@@ -145,7 +145,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         )
         keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=UNREAD_MS)
         self._writable.set()
-        self._connections.add(self)
+        self._connections[self] = None
         self._start_worker()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -185,7 +185,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._worker.add_done_callback(self._done)
 
     def _leave(self) -> None:
-        self._connections.discard(self)
+        self._connections.pop(self, None)
         for task in self.session.tasks:
             task.cancel()
         if self._worker is not None:
@@ -297,7 +297,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             while True:
                 while not self._requests:
                     if self._is_lost:
-                        self._connections.discard(self)
+                        self._connections.pop(self, None)
                         return
                     self._more.clear()
                     await self._more.wait()

@@ -77,7 +77,8 @@ class KafkaServer:
         self._runtime = runtime
         self._tls = tls
         self._servers: list[asyncio.Server] = []
-        self._connections: set[KafkaConnection] = set()
+        # They are closed in a fixed order, so that a seed of the simulator is repeatable.
+        self._connections: dict[KafkaConnection, None] = {}
         self._received = bytearray(BUFFER_BYTES)
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None

@@ -126,7 +126,7 @@ async def test_who_asks_for_nothing_goes(address, broker, monkeypatch):
 
 def test_idle_clients_share_the_memory_for_what_comes():
     received = bytearray(connection.BUFFER_BYTES)
-    idle = connection.KafkaConnection(lambda _: None, SystemRuntime(), "", set(), received)
+    idle = connection.KafkaConnection(lambda _: None, SystemRuntime(), "", {}, received)
     frame = write_request(3, 8, 1, "x" * 200, MetadataRequest(topics=None))
 
     def receive(data):

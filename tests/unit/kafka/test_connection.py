@@ -34,9 +34,7 @@ async def seen_while_answering(requests):
         begun.put_nowait(request)
         return Later(iter([disk]), lambda: versions_offered(request))
 
-    connection = KafkaConnection(
-        lambda _: answer, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
-    )
+    connection = KafkaConnection(lambda _: answer, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
     await loop.create_connection(lambda: connection, sock=near)
     with far:
         for _ in range(requests):
@@ -68,9 +66,7 @@ async def test_a_response_that_ends_in_an_empty_field_leaves_nothing_to_send(mon
     loop = asyncio.get_running_loop()
     near, far = socket.socketpair()
     far.setblocking(False)
-    connection = KafkaConnection(
-        lambda _: refuse, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
-    )
+    connection = KafkaConnection(lambda _: refuse, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
     transport, _ = await loop.create_connection(lambda: connection, sock=near)
     written, writelines = [], transport.writelines
     monkeypatch.setattr(

@@ -20,9 +20,7 @@ MINUTE_MS = 60_000
 
 
 async def test_the_kernel_probes_a_silent_client():
-    connection = KafkaConnection(
-        lambda _: None, SystemRuntime(), "", set(), bytearray(BUFFER_BYTES)
-    )
+    connection = KafkaConnection(lambda _: None, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
     with (
         socket.create_server(("127.0.0.1", 0)) as port,
         socket.create_connection(port.getsockname()),
