@@ -23,8 +23,8 @@ def run(
     kind: Annotated[
         str,
         typer.Option(
-            metavar="any|object|quorum|stream|kafka",
-            help="logs with this kind of segments, a streaming service, or Kafka applications on it",
+            metavar="any|object|quorum|stream|kafka|queue",
+            help="logs with this kind of segments, a streaming service, or Kafka applications or work queues on it",
         ),
     ] = "any",
     mutant: Annotated[str, typer.Option(metavar="NAME", help="plant this bug")] = "",
@@ -38,7 +38,7 @@ def run(
     from woodpecker.testing.sim.mutants import all_mutants, planted
     from woodpecker.testing.sim.run import run_seed
 
-    kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA)
+    kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA, plan.QUEUE)
     if kind not in kinds:
         raise InvalidRequest(f"--kind {kind!r}: {', '.join(kinds)}")
     if mutant and mutant not in all_mutants():

@@ -16,7 +16,7 @@ from functools import partial
 from woodpecker.testing.internal.kafka_sim.plan import STRIKES as KAFKA_STRIKES
 from woodpecker.testing.internal.stream_sim.plan import STRIKES as STREAM_STRIKES
 from woodpecker.testing.sim.mutants import planted
-from woodpecker.testing.sim.plan import KAFKA, NODE_STRIKES, STREAM
+from woodpecker.testing.sim.plan import KAFKA, NODE_STRIKES, QUEUE, STREAM
 from woodpecker.testing.sim.run import Result, run_seed
 from woodpecker.testing.sim.weather import Fault
 
@@ -88,6 +88,22 @@ KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
     "feature level raised",
 )
 
+QUEUE_ACTIONS = (  # the same, of work queues
+    "takeovers",
+    "trims",
+    "Kafka transaction aborted",
+    "acknowledgement confirmed",
+    "share acknowledgement confirmed",
+    "late acknowledgement",
+    "lock reclaimed",
+    "message delivered again",
+    "queue at its limit",
+    "queue reset",
+    "dead letter",
+    "NativeWorker: hang",
+    "NativeWorker: die",
+)
+
 
 @dataclass(slots=True, kw_only=True)
 class Campaign:
@@ -126,6 +142,8 @@ class Campaign:
             faults, actions = STREAM_STRIKES, STREAM_ACTIONS
         elif self.kind == KAFKA:
             faults, actions = KAFKA_STRIKES, KAFKA_ACTIONS
+        elif self.kind == QUEUE:
+            faults, actions = KAFKA_STRIKES, QUEUE_ACTIONS
         elif self.kind == "object":
             faults = [fault for fault in faults if fault not in NODE_STRIKES]
         missing = [fault for fault in faults if not self.injected[fault]]

@@ -31,6 +31,7 @@ HOMES = (
     "sim.quorum_mutants",
     "internal.stream_sim.mutants",
     "internal.kafka_sim.mutants",
+    "internal.queue_sim.mutants",
 )
 
 

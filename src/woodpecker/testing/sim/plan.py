@@ -37,6 +37,7 @@ NODE_STRIKES = tuple(
 KINDS = ("object", "quorum")
 STREAM = "stream"  # a streaming service: testing/internal/stream_sim
 KAFKA = "kafka"  # Kafka applications on it, with the archive: testing/internal/kafka_sim
+QUEUE = "queue"  # work queues on top of that: testing/internal/queue_sim
 
 
 @dataclass(slots=True, kw_only=True)

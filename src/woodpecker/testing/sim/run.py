@@ -19,7 +19,7 @@ from woodpecker.testing.sim.judge import Judge
 from woodpecker.testing.sim.loop import SimLoop, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
 from woodpecker.testing.sim.node_nemesis import NodeNemesis
-from woodpecker.testing.sim.plan import KAFKA, STREAM, Plan, draw
+from woodpecker.testing.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
 from woodpecker.testing.sim.readers import CarerRole, FollowerRole
 from woodpecker.testing.sim.stage import Role, Stage
 from woodpecker.testing.sim.trace import Trace
@@ -65,6 +65,10 @@ def run_seed(
         from woodpecker.testing.internal.kafka_sim.run import run_kafka_seed
 
         return run_kafka_seed(seed, write=write)
+    if kind == QUEUE:
+        from woodpecker.testing.internal.queue_sim.run import run_queue_seed
+
+        return run_queue_seed(seed, write=write)
     began_s = time.process_time()
     plan = draw(seed, kind)
     result = Result(seed=seed)

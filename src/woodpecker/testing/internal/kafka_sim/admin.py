@@ -21,8 +21,7 @@ class Admin(User):
     """Sets the run up, and later deletes records and the doomed topic."""
 
     async def main(self) -> None:
-        for topic in self.plan.topics:
-            await self._create(topic)
+        await self.set_up()
         self.ledger.has_topics.set()
         if self.plan.upgrade_s is not None:
             await asyncio.sleep(self.plan.upgrade_s)
@@ -35,6 +34,11 @@ class Admin(User):
                 await self._cut(partition)
             elif partition.topic.is_doomed:
                 await self._delete(partition)
+
+    async def set_up(self) -> None:
+        """Create what must exist before the clients start."""
+        for topic in self.plan.topics:
+            await self._create(topic)
 
     def _settings(self, topic: Topic) -> dict[str, str]:
         settings: dict[str, object] = {

@@ -133,7 +133,7 @@ class KafkaReader(Reader):
             partition.starts.setdefault(scan.end + 1, self.town.loop.time())
             raise Overtaken from None
         partition.starts.setdefault(response.log_start_offset, self.town.loop.time())
-        for batch in _batches_in(b"".join(response.records)):
+        for batch in batches_in(b"".join(response.records)):
             head = read_head(batch)
             if head.attributes & CONTROL:
                 self.town.coverage["gap passed by a marker"] += 1
@@ -148,7 +148,8 @@ class KafkaReader(Reader):
         return bool(scan.end < end)
 
 
-def _batches_in(data: bytes) -> Iterator[bytes]:
+def batches_in(data: bytes) -> Iterator[bytes]:
+    """Yield the record batches of a response."""
     while data:
         size = read_head(data).size
         yield data[:size]

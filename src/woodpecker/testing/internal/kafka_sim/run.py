@@ -73,8 +73,12 @@ class KafkaCourse(Course):
             return
         machine = town.machine("judge.0", Weather(), Weather())
         async with asyncio.timeout(REST_S):
-            await Judge(town, plan, self._ledger, machine).run()
+            await self.judge(machine)
         await self.rest("n")
+
+    async def judge(self, machine: Machine) -> None:
+        """Check the run once its clients have ended."""
+        await Judge(self.town, self._kafka_plan, self._ledger, machine).run()
 
     def work_of(self, slot: str, machine: Machine) -> Coroutine[Any, Any, None]:
         if slot[0] == "o":

@@ -1,0 +1,40 @@
+"""Bugs planted in the drivers of work queues (see ``woodpecker.testing.sim.mutants``)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from woodpecker.streaming.core.queue_keys import KeyOrder
+from woodpecker.streaming.node.queues import dead_letters
+from woodpecker.streaming.node.queues.queue import Queue
+from woodpecker.testing.sim.mutants import Patches, mutant
+from woodpecker.testing.sim.plan import QUEUE
+
+
+@mutant("a queue waits before an open transaction", QUEUE)
+def queue_passes_open_transactions() -> Patches:
+    return [(Queue, "_stable_end", lambda queue: queue.describe().end)]
+
+
+@mutant("a rejected message is finished only after its dead letter", QUEUE)
+def queue_loses_dead_letters() -> Patches:
+    turn = dead_letters._turn  # noqa: SLF001  the function that is replaced
+
+    async def drop(letters: Sequence[object]) -> list[None]:
+        return [None] * len(letters)
+
+    def without_sending(*args: Any) -> Any:
+        return turn(args[0], args[1], args[2], drop)
+
+    return [(dead_letters, "_turn", without_sending)]
+
+
+@mutant("a timer ends the locks and delays that are over", QUEUE)
+def queue_has_no_timer() -> Patches:
+    return [(Queue, "_set_timer", lambda _: None)]
+
+
+@mutant("a key's next message waits for the previous one", QUEUE)
+def queue_ignores_keys() -> Patches:
+    return [(KeyOrder, "is_blocked", lambda *_: False)]
