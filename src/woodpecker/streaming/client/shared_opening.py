@@ -12,7 +12,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS
+from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS, NEEDS_UPGRADE
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -170,4 +170,10 @@ async def _open_with_target(
 async def _open(env: Environment, info: ChannelInfo, request: OpenShared) -> SharedState:
     addressed = replace(request, pchannel=info.pchannel, vcid=info.vcid)
     what = f"subscription {request.name!r}"
-    return await ask_owner(env, info.pchannel, addressed, what, changes=True)
+    try:
+        return await ask_owner(env, info.pchannel, addressed, what, changes=True)
+    except InvalidRequest as error:
+        # A member of an older version does not know this request.
+        if "UNIMPLEMENTED" in str(error):
+            raise InvalidRequest(f"{what}: {NEEDS_UPGRADE}") from error
+        raise
