@@ -8,6 +8,9 @@ from tests.simulation.mutant_kit import find_mutant
 from woodpecker.testing.sim.mutants import all_mutants
 from woodpecker.testing.sim.run import run_seed
 
+SLOW_LOOKUP = 17  # a member leaves while a heartbeat's topics are being looked up
+SLOW_OPENING = 98  # a member leaves while it opens the queues of a share group
+
 FOUND_BY_SEED = {
     "queue_passes_open_transactions": 1,
     "queue_loses_dead_letters": 0,
@@ -16,7 +19,7 @@ FOUND_BY_SEED = {
 }
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(6), SLOW_LOOKUP, SLOW_OPENING])
 def test_a_seed_of_work_queues_is_sound(seed):
     result = run_seed(seed, kind="queue")
     assert result.is_good, result.violations

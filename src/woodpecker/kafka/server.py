@@ -167,3 +167,7 @@ class KafkaServer:
         for connection in list(self._connections):
             # This client is not reading, so a graceful close would not finish.
             connection.abort()
+        if self._closing_idle is not None:
+            # Heartbeats leave this work running when it takes too long for them.
+            await self._context.topic_matcher.close()
+            await self._context.share_states.close()

@@ -14,6 +14,7 @@ from woodpecker.kafka.ports import Refused
 from woodpecker.kafka.share_ports import Queues, ShareLog
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
 from woodpecker.streaming.core.groups import Group as StoredGroup
 from woodpecker.streaming.core.share_groups import SetSharedTopic, SharedTopic, ShareGroup
@@ -70,6 +71,11 @@ class ShareStates:
                         del states[key]
             states[name] = ShareState()
         return states[name]
+
+    async def close(self) -> None:
+        """Stop opening queues. The next coordinator opens those that are missing."""
+        states = [state for groups in self._by_log.values() for state in groups.values()]
+        await cancel_and_wait(*(one.task for state in states for one in state.openings.values()))
 
 
 class RunningShareGroup:

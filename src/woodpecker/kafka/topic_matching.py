@@ -10,6 +10,7 @@ from functools import lru_cache
 from woodpecker.kafka.ports import Refused, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.group_members import MatchedTopic
 
 # A lookup reads one record from the store for each topic that it examines, and a pattern examines
@@ -103,6 +104,10 @@ class TopicMatcher:
         if isinstance(found, Refused):
             raise Refused(found.reason, found.message)
         return found.topics
+
+    async def close(self) -> None:
+        """Cancel the lookups that are still running."""
+        await cancel_and_wait(*(one.task for one in self._lookups.values()))
 
 
 async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | Refused:
