@@ -27,6 +27,7 @@ WINDOW_MAX = 2_000  # messages, unless ``prefetch`` asks for more
 BUFFER_MAX_BYTES = 16 << 20
 YIELD_MS = 5.0  # a program that never waits still lets the event loop run this often
 ANSWER_S = 0.05  # the least that a worker waits for messages that it has only just asked for
+ISOLATE_MS = 20.0  # time for messages that are on their way to arrive, and then to go back
 PROBE_MS = 10.0  # how long a slow program asks only one partition before it asks them all
 
 
@@ -42,7 +43,7 @@ class Prefetcher:
         self.ready: deque[SharedMessage] = deque()
         self.low_water = 0
         self.yield_at_ms = 0.0
-        self.ack_wait_ms = 0
+        self.ack_wait_ms = self.max_deliveries = 0
         self.workers: list[Worker] = []
         self.error: WoodpeckerError | None = None
         self._runtime = runtime
@@ -55,6 +56,7 @@ class Prefetcher:
         self._busy_since_ms = self._active_ms = self._extended_ms = 0.0
         self._turn = 0  # the partition that a slow program asks next
         self._asks_all = False
+        self._suspect: SharedMessage | None = None  # a message that may have crashed workers
         self._first_in_line = asyncio.Lock()
         self._filled = Wakeup()
         self._to_review = Wakeup()
@@ -68,6 +70,10 @@ class Prefetcher:
         self.ready.extend(messages)
         self.ack_wait_ms = frame.ack_wait_ms
         self._arrived += len(messages)
+        if len(messages) == 1 and len(self.workers) > 1:
+            count = messages[0].delivery_count
+            if count > 2 or count == self.max_deliveries == 2:
+                self._suspect, self.yield_at_ms = messages[0], 0.0
         self._message_bytes = frame.size_bytes // len(messages) + 1
         if len(self.ready) * self._message_bytes > BUFFER_MAX_BYTES:
             self.grant()
@@ -108,6 +114,9 @@ class Prefetcher:
         if not self.ready:
             await self._wait(count, timeout_s)
         ready = self.ready
+        suspect, self._suspect = self._suspect, None
+        if suspect is not None and suspect in ready:
+            return [await self._isolate(suspect)]
         if count >= len(ready):
             taken = list(ready)
             ready.clear()
@@ -118,6 +127,30 @@ class Prefetcher:
         half = self._window // 2
         self.low_water = half if len(ready) > half else 0
         return taken
+
+    async def _isolate(self, suspect: SharedMessage) -> SharedMessage:
+        """Hand back everything else, so that a crash counts only against this message [C87].
+
+        Its own queue has sent it alone, but knows nothing of the other partitions.
+        """
+        self.ready.remove(suspect)
+        self._window = self._arrived = 0
+        try:
+            for _ in range(2):
+                self._hand_back(len(self.ready))
+                self.grant()
+                await self._runtime.sleep_ms(ISOLATE_MS)
+        except asyncio.CancelledError:
+            if self.error is None:
+                self.ready.appendleft(suspect)
+                self._suspect, self.yield_at_ms = suspect, 0.0
+                self._filled.wake()
+                self._to_review.wake()
+            raise
+        if self.error is not None:
+            raise self.error
+        self._active_ms = self._runtime.monotonic_ms()
+        return suspect
 
     async def _let_others_run(self) -> None:
         """Get acknowledgements and credit on their way, even if the program never awaits anything."""

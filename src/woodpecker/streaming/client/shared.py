@@ -104,6 +104,7 @@ class SharedSubscription:
             if not self._is_open:
                 state = await open_everywhere(self._env, self._partitions, self._request)
                 self._buffer.ack_wait_ms = state.ack_wait_ms
+                self._buffer.max_deliveries = state.max_deliveries
                 await self._join()
                 self._is_open = True
                 self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")

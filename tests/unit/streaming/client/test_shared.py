@@ -233,6 +233,32 @@ async def test_a_worker_keeps_its_job_and_its_acknowledgements_when_the_leader_c
             assert await drain(channel) == {0: 2}
 
 
+@pytest.mark.parametrize("prefetch", [None, 10])
+@on_virtual_time
+async def test_a_job_that_kills_workers_takes_no_job_of_another_partition_with_it(prefetch):
+    async with a_town() as (town, client):
+        channel = await client.create_channel("jobs", partitions=4)
+        for number in range(4):
+            await fill(channel.partition(number), 1, number)
+
+        def crash():
+            for name in NAMES:
+                town.network.snap(CLIENT, name)
+
+        # Every job loses its first worker, and then has one delivery left.
+        async with worker(channel, max_deliveries=2) as jobs:
+            held = []
+            while len(held) < 4:
+                held += await jobs.take()
+            crash()
+        await asyncio.sleep(1)
+        async with worker(channel, prefetch=prefetch) as jobs:
+            (killer,) = await jobs.take()
+            await asyncio.sleep(0.05)
+            crash()
+        assert await drain(channel) == dict.fromkeys({0, 1, 2, 3} - {int(killer.payload)}, 2)
+
+
 @on_virtual_time
 async def test_flush_and_close_say_when_nothing_confirms_an_acknowledgement():
     async with a_town(timeout_s=5) as (town, client):
