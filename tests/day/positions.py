@@ -1,8 +1,9 @@
-"""The two ways to keep a position in the topic, each with the messages that it has yet to read."""
+"""The three ways to keep a position in the topic, each with the messages that it has yet to read."""
 
 from __future__ import annotations
 
-from tests.day.topics import TOPIC
+from tests.day.clients.python import BlockingClient
+from tests.day.topics import NEIGHBOUR, TOPIC
 
 
 def by_key(messages):
@@ -39,13 +40,38 @@ class Subscription(Position):
         return client.read_in_subscription(TOPIC, self.name, count)
 
     def lags(self, client):
-        return client.subscription_lags(TOPIC)
+        return {
+            name: lag for name, lag in client.subscription_lags(TOPIC).items() if name == self.name
+        }
 
     def reset(self, client, position):
         client.reset_subscription(TOPIC, self.name, position)
 
     def delete(self, client):
         client.delete_subscription(TOPIC, self.name)
+
+
+class Queue(Subscription):
+    """A shared subscription, ordered by key, whose dead letters go to the neighbour."""
+
+    name = "packers"
+    dead = 0
+
+    def _read(self, client, count):
+        return client.read_in_queue(TOPIC, self.name, count)
+
+    def reject_one(self, day):
+        """The count of dead letters survives everything, so it shows when this one has arrived."""
+        self.dead += 1
+        message = BlockingClient(day.service, day.user).reject(
+            TOPIC, self.name, NEIGHBOUR, self.dead
+        )
+        assert message[1] == by_key(self.unread)[message[0]][0]
+        self.unread.remove(message)
+        day.sent[NEIGHBOUR].append(message)
+        found = day.shell.json("subscription", "describe", TOPIC, self.name)["queue"]
+        assert (found["dead"], found["dead_letters"]) == (self.dead, NEIGHBOUR)
+        assert found["waiting"] + found["running"] == len(self.unread)
 
 
 class Group(Position):

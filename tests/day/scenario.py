@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from tests.day.clients.base import STEPS, Login, Reason, refused
 from tests.day.clients.cli import CliClient
 from tests.day.feature import Feature
-from tests.day.positions import Group, Subscription, by_key
+from tests.day.positions import Group, Queue, Subscription, by_key
 from tests.day.table import CHOICES, STAND_INS
 from tests.day.topics import NEIGHBOUR, TOPIC, Topic
 
@@ -31,6 +31,7 @@ def live(day):
         reset,
         restart,
         back_up_and_restore,
+        send_dead_letters_back,
         delete,
         return_to_the_original,
     ):
@@ -81,7 +82,8 @@ def read_on_through_a_disturbance(day):
 def reset(day):
     sent = day.sent[TOPIC]
     for target, unread in (("latest", []), ("earliest", sent), (day.noon, sent[day.before_noon :])):
-        for position in day.positions:
+        # One reset is enough for the queue, because the console starts a process for each.
+        for position in day.positions if target is day.noon else day.positions[:-1]:
             position.reset(day.client, target)
             position.unread = list(unread)
             position.assert_lag(day.client)
@@ -110,6 +112,16 @@ def back_up_and_restore(day):
     for position in day.positions:
         position.read(day.client, len(position.unread))
     day.check_messages_and_lags()
+
+
+def send_dead_letters_back(day):
+    """Those from before the backup go back too. A compacted topic refuses them."""
+    if day.topic.compaction_lag_ms:
+        return
+    for expected in (day.queue.dead, 0):
+        done = day.shell.json("subscription", "redrive", TOPIC, Queue.name)
+        assert done["messages"] == expected
+    assert day.queue.lags(day.client) == {Queue.name: day.queue.dead}
 
 
 def delete(day):
@@ -156,7 +168,7 @@ class Day:
         self.service = None
         self.is_restored = False
         self.sent = {TOPIC: [], NEIGHBOUR: []}
-        self.positions = [Subscription(), Group()]
+        self.positions = [Subscription(), Group(), Queue()]
         self._numbers = itertools.count()
 
     def new_service(self, name):
@@ -171,6 +183,10 @@ class Day:
         other = copy.copy(self)
         other.sent, other.positions = copy.deepcopy((self.sent, self.positions))
         return other
+
+    @property
+    def queue(self):
+        return self.positions[-1]
 
     @property
     def shell(self):
@@ -226,6 +242,7 @@ class Day:
     def check_everything(self):
         for feature in self.features:
             feature.check(self)
+        self.queue.reject_one(self)
         self.check_what_the_operator_sees()
         exported = CliClient(self.service, self.user).table(TOPIC)
         assert by_key(exported) == by_key(self.sent[TOPIC])

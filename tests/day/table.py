@@ -58,6 +58,7 @@ STAND_INS = {
     "kafka": {
         "asyncio": (
             "read_in_subscription",
+            "read_in_queue",
             "subscription_lags",
             "reset_subscription",
             "delete_subscription",
@@ -65,7 +66,7 @@ STAND_INS = {
     },
     "http": {
         "cli": ("create", "delete", "delete_subscription", "delete_group"),
-        "blocking": ("read_in_subscription",),
+        "blocking": ("read_in_subscription", "read_in_queue"),
         "kafka": ("produce", "read_in_group"),
     },
 }

@@ -24,6 +24,7 @@ STEPS = (
     "consume",  # (name) -> all messages
     "delete",  # (name)
     "read_in_subscription",  # (name, subscription, count) -> messages, which are acknowledged
+    "read_in_queue",  # the same in a shared subscription that is ordered by key
     "subscription_lags",  # (name) -> the number of unread messages by subscription
     "reset_subscription",  # (name, subscription, position)
     "delete_subscription",  # (name, subscription)

@@ -88,6 +88,11 @@ class CliClient(Client):
     def read_in_subscription(self, name, subscription, count):
         return self._messages("subscribe", name, subscription, f"--max={count}")
 
+    def read_in_queue(self, name, queue, count):
+        return self._messages(
+            "subscribe", name, queue, "--shared", "--ordered=key", f"--max={count}"
+        )
+
     def subscription_lags(self, name):
         lags = Counter()
         for part in self.json("subscription", "list", name, f"--count-for-s={TIMEOUT_S}"):

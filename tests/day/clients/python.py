@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
+import time
 from contextlib import contextmanager
 
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 
 import woodpecker as wp
 
+BY_KEY = {"shared": True, "ordered": "key"}
 REASONS = {
     wp.InvalidRequest: Reason.DENIED,
     wp.NotFound: Reason.NOT_FOUND,
@@ -108,6 +110,16 @@ class AsyncioClient(Client):
         return found
 
     @_asyncio_step
+    async def read_in_queue(self, client, name, queue, count):
+        found = []
+        async with (await client.open_channel(name)).subscribe(queue, **BY_KEY) as jobs:
+            while len(found) < count:
+                messages = await jobs.take(count - len(found))
+                await jobs.ack(messages)
+                found += map(_pair, messages)
+        return found
+
+    @_asyncio_step
     async def subscription_lags(self, client, name):
         channel = await client.open_channel(name)
         names = {state.name for state in await channel.subscriptions()}
@@ -161,6 +173,28 @@ class BlockingClient(Client):
                 messages.ack(message)
                 found.append(_pair(message))
         return found
+
+    @_blocking_step
+    def read_in_queue(self, client, name, queue, count):
+        found = []
+        with client.open_channel(name).subscribe(queue, **BY_KEY) as jobs:
+            while len(found) < count:
+                messages = jobs.take(count - len(found))
+                jobs.ack(messages)
+                found += map(_pair, messages)
+        return found
+
+    @_blocking_step
+    def reject(self, client, name, queue, dead_letters, dead):
+        """Rejects the next message, and returns it once the queue has so many dead letters."""
+        channel = client.open_channel(name)
+        with channel.subscribe(queue, **BY_KEY, dead_letters=dead_letters) as jobs:
+            jobs.reject(message := next(jobs))
+        deadline = time.monotonic() + TIMEOUT_S
+        while (state := channel.describe_queue(queue)).dead < dead:
+            assert time.monotonic() < deadline, state
+            time.sleep(0.05)
+        return _pair(message)
 
     @_blocking_step
     def subscription_lags(self, client, name):
