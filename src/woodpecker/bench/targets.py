@@ -31,6 +31,7 @@ PARTS = (
     "keyed",
     "distant",
     "distant_kafka",
+    "restart",
     "transactions",
     "archiving",
     "compaction",

@@ -25,6 +25,9 @@ from woodpecker.streaming.node.service import StreamingNode
 
 MOST_KNOWN = 100_000
 LOOKED_UP_AT_ONCE = 32
+# After a move, a client still has many requests on their way to the old leader. Reading the store
+# for each of them would hold up the other requests of its connection.
+MOVED_FRESH_MS = 500.0
 
 
 class _Led:
@@ -53,6 +56,7 @@ class _Known:
     vcid: int
     pchannel: str
     epoch: int
+    read_ms: float
 
 
 class LedPartitions:
@@ -77,7 +81,7 @@ class LedPartitions:
             if found is not None and found.is_configured:
                 return found
         try:
-            if known is None or not self._is_served(known):
+            if known is None or self._may_be_outdated(known):
                 is_new = known is None
                 known = await self._look_up(topic, index)
                 if is_new:
@@ -99,7 +103,10 @@ class LedPartitions:
         record = await self.record(topic, index)
         if len(self._known) >= MOST_KNOWN:
             self._known.clear()
-        known = self._known[topic, index] = _Known(record.vcid, record.pchannel, record.epoch)
+        known = _Known(
+            record.vcid, record.pchannel, record.epoch, self._node.runtime.monotonic_ms()
+        )
+        self._known[topic, index] = known
         return known
 
     async def _look_up_others(self, topic: str, pchannel: str) -> None:
@@ -119,12 +126,15 @@ class LedPartitions:
             unknown = (index for index in indexes if (topic, index) not in self._known)
             await asyncio.gather(*map(attempt, islice(unknown, LOOKED_UP_AT_ONCE)))
 
-    def _is_served(self, known: _Known) -> bool:
-        """Return whether the channel exists here. A vcid is never reused, so it is still the same."""
+    def _may_be_outdated(self, known: _Known) -> bool:
+        """Return whether to read the partition's record again, because it may have been deleted.
+
+        A vcid is never reused, so a channel that exists here is still the same.
+        """
         try:
-            return _is_there(self._node.leader_of(known.pchannel), known.vcid)
+            return not _is_there(self._node.leader_of(known.pchannel), known.vcid)
         except refusals.Refused:
-            return False
+            return self._node.runtime.monotonic_ms() - known.read_ms >= MOVED_FRESH_MS
 
     async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
         """Give a partition the settings of its topic.

@@ -19,6 +19,7 @@ from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
 from woodpecker.rpc.tls import lasting_context, server_context
 from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.process import Process, is_on
+from woodpecker.server.roles.handover import hand_over
 from woodpecker.server.roles.kafka_brokers import BrokerList
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -142,6 +143,12 @@ class KafkaRole:
             replace(context, auto_create=settings.auto_create, feature_level=level.get)
         )
         self._log_start(is_open=member.authorizer.is_open)
+
+        async def leave() -> None:
+            if server.connections and process.error is None:
+                await hand_over(member, brokers, env)
+
+        parts.push_async_callback(leave)
 
     def _log_start(self, *, is_open: bool) -> None:
         settings = self.settings

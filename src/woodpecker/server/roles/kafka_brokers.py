@@ -13,8 +13,10 @@ from woodpecker.kafka.context import BrokerAddress
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.moves import Moves
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import DescribeCluster
@@ -34,6 +36,9 @@ class BrokerList:
     consumer that loses its Metadata request that way is stuck before joining its group. If
     the refresh takes longer than ``PATIENCE_MS``, requests get the last list until it ends.
 
+    A request also waits for moves of pchannels that are about to end. A client that is told again
+    that a partition has no leader backs off for up to a second, however soon one is there.
+
     Call ``register``, then ``start``, and finally ``close``, all on one event loop.
     """
 
@@ -49,6 +54,7 @@ class BrokerList:
         self._env = env
         self._node = node
         self._probe = ReachabilityProbe(records, env.dialer, here="")
+        self._moves = Moves(env.routing, env.runtime)
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
@@ -87,8 +93,8 @@ class BrokerList:
 
     async def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Return the live brokers with their addresses for the named listener."""
-        if self._env.runtime.monotonic_ms() > self._looked_ms + FRESH_MS:
-            await self._wait_for_refresh()
+        await self._moves.wait()
+        await self._wait_for_refresh()
         return [
             BrokerAddress(number=broker.number, node=broker.node, host=host, port=port)
             for broker in self._known.brokers
@@ -96,6 +102,11 @@ class BrokerList:
             for name, host, port in broker.addresses
             if name == listener
         ]
+
+    async def has_other_members(self) -> bool:
+        """Return whether a node is alive that is not a worker of this member."""
+        await self._wait_for_refresh()
+        return any(member_of(node) != member_of(self._node) for node in self._alive)
 
     async def answers(self, node: str) -> bool:
         """Return whether a member that leads a pchannel is reachable right now."""
@@ -107,6 +118,8 @@ class BrokerList:
 
     async def _wait_for_refresh(self) -> None:
         now_ms = self._env.runtime.monotonic_ms()
+        if now_ms <= self._looked_ms + FRESH_MS:
+            return
         if self._patient_until_ms is None:
             self._patient_until_ms = now_ms + PATIENCE_MS
             self._refreshed.clear()

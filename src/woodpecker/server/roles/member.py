@@ -23,7 +23,7 @@ from prometheus_client.registry import Collector
 from woodpecker.app.streaming import make_dialer
 from woodpecker.codec import records
 from woodpecker.core.joining import Manner
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener
 from woodpecker.logstore.replay import IDENTITY
@@ -73,7 +73,7 @@ class MemberSettings:
 def advertised_host(given: str, store: str) -> str:
     """Return the host to advertise. ``auto`` means the local address that reaches the store.
 
-    Raises: InvalidRequest.
+    Raises: InvalidRequest. Unavailable: there is no route to the store now.
     """
     if given != AUTO:
         parse_address(f"{given}:1", "--advertise")
@@ -92,8 +92,10 @@ def advertised_host(given: str, store: str) -> str:
         try:
             probe.connect((place.hostname or "192.0.2.1", port))
         except OSError as error:
-            raise InvalidRequest(
-                f"--advertise auto: no way leads to the store ({error}): give this machine's address"
+            # After a boot, DNS or the route may come later than this process.
+            raise Unavailable(
+                f"--advertise auto found no route to the store ({error}): try again when the "
+                "network is up, or give this machine's address"
             ) from error
         found: str = probe.getsockname()[0]
         return found

@@ -64,8 +64,7 @@ async def ask_coordinator(
         nonlocal attempt
         met = Refusal(kind=ErrorCode.UNAVAILABLE, message="no address is known")
         refused: dict[str, Refusal] = {}
-        leader = ""
-        for address in list(routing.candidates()):
+        for address in routing.in_turn():
             try:
                 reply = await question.put(address, request)
             except Refused as error:
@@ -75,7 +74,8 @@ async def ask_coordinator(
                 leader = met.address
                 met = refused.get(leader, met)  # who leads was asked: what it said tells more
                 routing.trouble = met.message
-                if leader:
+                routing.lead(leader)
+                if leader in refused:
                     break
             else:
                 routing.is_anybody_there = True
@@ -84,7 +84,6 @@ async def ask_coordinator(
                 return reply
         if not routing.is_anybody_there:
             routing.is_anybody_there = any(one.reason != NOBODY for one in refused.values())
-        routing.lead(leader)
         attempt += 1
         await env.runtime.sleep_ms(max(pause_ms(attempt, env.runtime.random()), met.after_ms))
         raise Refused(met)

@@ -98,6 +98,13 @@ class Routing:
         known = (entry.address for entry in self.map.entries.values())
         yield from dict.fromkeys(a for a in (self._leader, *self.given, *known) if a)
 
+    def in_turn(self) -> Iterator[str]:
+        """Yield each candidate once. A leader that is named meanwhile comes next."""
+        tried: set[str] = set()
+        while address := next((one for one in self.candidates() if one not in tried), ""):
+            tried.add(address)
+            yield address
+
     def lead(self, address: str) -> None:
         """``address`` leads, or at least answers; "": nobody knows."""
         self._leader = address
@@ -120,13 +127,15 @@ class Routing:
     async def _follow(self) -> None:
         attempt = 0
         while True:
-            for address in list(self.candidates()):
+            asked = set()
+            for address in self.in_turn():
+                asked.add(address)
                 try:
                     if await self._discover(address):
                         attempt = 0
                 except Refused as error:
                     self.lead(error.refusal.address)  # of a stand-by; "" else
-                    if error.refusal.address:
+                    if error.refusal.address in asked:
                         break
             attempt += 1
             pause = pause_ms(attempt, self._runtime.random())

@@ -12,6 +12,7 @@ from woodpecker.streaming.core.assignment import NodeLife
 from woodpecker.streaming.core.balance import Load, Move
 from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
+from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.frames import PchannelStatus
 
 MOVES_AT_ONCE = 3
@@ -51,7 +52,11 @@ class Balancer:
         if not self.is_settled:
             return None
         fit = {life.node: life for life in self._membership.fit(self.level)}
-        node = balance.lightest(self._totals, [name for name in fit if name not in avoid])
+        allowed = [name for name in fit if name not in avoid]
+        # A member's workers stop together, so a pchannel that leaves one prefers another member.
+        members = set(map(member_of, avoid))
+        apart = [name for name in allowed if member_of(name) not in members]
+        node = balance.lightest(self._totals, apart or allowed)
         return None if node is None else fit[node]
 
     def life(self, node: str) -> NodeLife | None:

@@ -60,6 +60,7 @@ class Membership:
         self._refuses = context.refuses
         self._on_change = on_change
         self._gone_ms: dict[str, float] = {}  # since when, by name
+        self._lost: set[str] = set()  # nodes whose loss has been logged
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
@@ -98,6 +99,7 @@ class Membership:
     async def look(self) -> None:
         """Read all sessions once, and see to the links. Raises: Unavailable."""
         self._looked_ms = self._runtime.monotonic_ms()
+        unreachable = self._unreachable()
         stored = await self._records.all(NODES)
         announced = await self._records.all_announced(NODES)
         records = {name: item.record for name, item in stored.items()}
@@ -122,6 +124,31 @@ class Membership:
                 self._links.start(link, self._keep_link(node.record))
         if self.fleet != before:
             self._on_change(None)
+        # A node that shuts down writes its record before it closes its port. Only a record that was
+        # read after the node became unreachable tells that from a crash.
+        self._log_losses(unreachable & self._unreachable())
+
+    def _unreachable(self) -> set[str]:
+        """Return the nodes that are gone although their records say that they are up."""
+        return {
+            name
+            for name, node in self.fleet.nodes.items()
+            if node.record.is_up and self.standing(name, node.record.incarnation) is NodeHealth.GONE
+        }
+
+    def _log_losses(self, lost: set[str]) -> None:
+        now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes
+        for name in sorted(lost - self._lost):
+            _log.warning(
+                "member %s at %s is down: it crashed or is unreachable. Other members take over "
+                "its logs. Restart or replace it (`woodpecker docs operations`)",
+                name, nodes[name].record.address,
+            )  # fmt: skip
+        self._lost = (self._lost & nodes.keys()) | lost
+        for name in sorted(self._lost - lost):
+            if nodes[name].is_heard(now_ms):
+                self._lost.remove(name)
+                _log.info("member %s at %s is up again", name, nodes[name].record.address)
 
     # --- nodes that do not come back ---
 

@@ -9,6 +9,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TypeVar, cast
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
@@ -46,6 +47,7 @@ from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 LOOK_MS = 1_000
 AGAIN_MS = 250  # after a refusal: two in a row are a process that has ended
 LOOKS_PER_TTL = 3
+SOONEST_MS = 50  # between checks of the leader that clients' requests cause
 READS = (requests.Locate, requests.ListChannels, requests.DescribeCluster)
 
 Reply = TypeVar("Reply")
@@ -94,6 +96,7 @@ class Coordinator:
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
         self._asked_ms = self._early_ms = -math.inf
+        self._is_missed = asyncio.Event()  # set when a client looks for the leader here
         self._leadership: CoordinatorTerm | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -142,6 +145,7 @@ class Coordinator:
 
     def _leading(self) -> CoordinatorTerm:
         if self._leadership is None:
+            self._is_missed.set()
             record = self._seen.record
             is_other = record is not None and record.holder not in (election.NOBODY, self._token)
             address = record.address if record is not None and is_other else ""
@@ -185,9 +189,19 @@ class Coordinator:
             return
         until_ms = self._runtime.monotonic_ms() + record.ttl_ms / LOOKS_PER_TTL
         while self._runtime.monotonic_ms() < until_ms:
-            await self._runtime.sleep_ms(look_ms)
+            await self._pause(look_ms)
             if not await self._ask_leader(record.address):
                 return
+
+    async def _pause(self, look_ms: float) -> None:
+        """Sleep until the next check of the leader, which is due early if a client has lost it."""
+        # Refused connections prove that a process has ended only if they are far enough apart.
+        least_ms = look_ms if self._refusals else SOONEST_MS
+        await self._runtime.sleep_ms(least_ms)
+        with suppress(TimeoutError):
+            async with asyncio.timeout((look_ms - least_ms) / 1000):
+                await self._is_missed.wait()
+        self._is_missed.clear()
 
     async def _look(self) -> None:
         seen, before = await self._records.load(COORDINATOR), self._seen.record

@@ -220,13 +220,21 @@ class StreamingNode:
             claim=self._claim,
         )
 
-    async def stop(self) -> None:
-        """Release all pchannels gracefully, then end the node's session for good."""
+    def refuse_assignments(self) -> None:
+        """Accept no further pchannels, because the process is about to stop."""
         self._is_stopping = True
+
+    async def release_all(self) -> None:
+        """Release all pchannels gracefully, and accept no others."""
+        self.refuse_assignments()
         for owner in list(self._owners.values()):
             owner.release(max(owner.machine.wanted, owner.machine.term))
         for owner in list(self._owners.values()):
             await owner.rested()
+
+    async def stop(self) -> None:
+        """Release all pchannels gracefully, then end the node's session for good."""
+        await self.release_all()
         await self._close_owners()
         await self._session.stop()
 
@@ -348,6 +356,8 @@ class StreamingNode:
     def _assign(self, request: requests.Assign) -> frames.PchannelStatus:
         """Record the assignment and return the current status without waiting for the opening."""
         self._check_incarnation(request.incarnation)
+        if self._is_stopping:
+            raise Refused(moved(f"node {self.node} is shutting down"))
         owner = self._owners.get(request.pchannel)
         if owner is None:
             self._forget_unknown()
@@ -376,8 +386,9 @@ class StreamingNode:
         return owner.status
 
     def _check_incarnation(self, incarnation: str) -> None:
-        if self._is_stopping or incarnation != self.incarnation:
-            raise Refused(moved(f"node {self.node} lives as {self.incarnation}, not {incarnation}"))
+        if incarnation != self.incarnation:
+            text = f"node {self.node} has restarted, and the request was for its previous process"
+            raise Refused(moved(text))
 
     def _leader_for(
         self, hello: frames.ProduceHello | frames.ConsumeHello | work_frames.WorkHello

@@ -46,6 +46,8 @@ class GrpcSettings:
             ("grpc.initial_reconnect_backoff_ms", 100),
             ("grpc.min_reconnect_backoff_ms", self.connect_ms),
             ("grpc.max_reconnect_backoff_ms", self.reconnect_ms),
+            # A pod returns with a new address. By default gRPC resolves a name only every 30 s.
+            ("grpc.dns_min_time_between_resolutions_ms", self.reconnect_ms),
         )
 
     def server_options(self) -> Options:

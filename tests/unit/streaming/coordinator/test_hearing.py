@@ -112,3 +112,21 @@ async def test_a_member_that_stops_or_dies_is_left_at_once_and_found_when_it_is_
     await world.node("m2-node")
     assert await world.until(lambda: world.is_known("m2-node")) < 3
     await world.stop()
+
+
+@on_virtual_time
+async def test_the_log_names_a_member_that_dies_but_not_one_that_shuts_down(caplog) -> None:
+    caplog.set_level("INFO", "woodpecker.streaming")
+    world = Bucket()
+    await world.members("m1", "m2", "m3")
+    await world.nodes.pop("m2-node").stop()
+    await world.nodes.pop("m3-node").kill()
+    await world.sleep(90)
+    await world.node("m3-node")
+    await world.sleep(30)
+    lines = [line.partition(": ")[0] for line in caplog.messages if line.startswith("member ")]
+    assert lines == [
+        "member m3-node at m3-node:1 is down",
+        "member m3-node at m3-node:1 is up again",
+    ]
+    await world.stop()

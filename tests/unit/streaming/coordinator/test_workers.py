@@ -81,3 +81,12 @@ async def test_only_a_members_own_surplus_workers_are_forgotten():
     await forget_workers(world.records, "a", above=2)
     assert set(names) - set(await world.records.all(NODES)) == {"a.worker-3"}
     await world.stop()
+
+
+@on_virtual_time
+async def test_a_log_that_leaves_a_worker_prefers_another_member():
+    world = await running("a", "a.worker-2", "b", pchannels=3, expected_nodes=3)
+    (name,) = world.nodes["a"].serving
+    await world.ask(Move(pchannel=name, node=""))
+    await world.until(lambda: name in world.nodes["b"].serving)
+    await world.stop()
