@@ -1,14 +1,22 @@
-# Three members. Change the image and the store, then: kubectl apply -f woodpecker.yaml
+# Three members. Set the image, the store and the secret, and then run:
+#   kubectl apply -f woodpecker.yaml
+#   kubectl exec woodpecker-0 -- woodpecker user add shop --read '*' --write '*' --manage '*'
 #
-# Programs use woodpecker:7300. Before you scale down: kubectl exec woodpecker-0 -- woodpecker node drain woodpecker-2 --wait
+# Kafka clients in the cluster connect to woodpecker:9092 and log in with that user's key
+# (SASL_PLAINTEXT, SCRAM-SHA-512). Native clients connect to woodpecker:7300. For Kafka clients
+# outside the cluster, see outside.yaml.
+#
+# Before you scale down, drain the last member:
+#   kubectl exec woodpecker-0 -- woodpecker node drain woodpecker-2 --wait
 apiVersion: v1
 kind: Secret
 metadata:
   name: woodpecker
 stringData:
   WOODPECKER_STORE: s3://bucket/wal
-  # What the members and their clients show one another. Without access to the bucket by the pod's role, add AWS_* here.
+  # Whoever knows this secret may do everything. Generate one with `openssl rand -hex 32`.
   WOODPECKER_SECRET: change-me
+  # If the pod's role gives no access to the bucket, add AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 ---
 apiVersion: v1
 kind: Service
@@ -23,6 +31,7 @@ spec:
   ports:
     - {name: channels, port: 7300}
     - {name: journal, port: 7100}
+    - {name: kafka, port: 9092}
     - {name: http, port: 7400}
 ---
 apiVersion: policy/v1
@@ -55,6 +64,8 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7400"
     spec:
+      # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
@@ -75,8 +86,11 @@ spec:
             - --name=$(POD_NAME)
             - --dir=/var/lib/woodpecker
             - --advertise=$(POD_NAME).woodpecker.$(POD_NAMESPACE).svc
+            - --kafka=0.0.0.0:9092
+            - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
             - --http=0.0.0.0:7400
           env:
+            - {name: OUTSIDE_DOMAIN, value: kafka.example.com}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
@@ -86,17 +100,21 @@ spec:
           ports:
             - {name: channels, containerPort: 7300}
             - {name: journal, containerPort: 7100}
+            - {name: kafka, containerPort: 9092}
+            - {name: kafka-outside, containerPort: 9094}
             - {name: http, containerPort: 7400}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A member sizes its buffers by the memory limit, so it requests all of it.
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
+            requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false

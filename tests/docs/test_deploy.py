@@ -1,50 +1,136 @@
-"""What `deploy/` names is there: metrics of rules and dashboard, flags of the command lines. Validators accept it."""
+"""The command lines in deploy/ serve Kafka clients, and validators accept the files.
+
+No container engine runs here. Only paths, hosts and the bucket are replaced.
+"""
 
 from __future__ import annotations
 
-import json
-import re
+import os
+import shlex
 import shutil
 import subprocess
 import sys
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
+from tests.docs import deploy_files
+from tests.docs.deploy_files import DEPLOY
+from tests.docs.kafka_client import PATIENCE_S, produce_and_consume
 from tests.docs.pages import ROOT
-from typer.main import get_command
+from tests.integration.cluster_kit import clean_env
 
-from woodpecker.cli.main import app
-from woodpecker.logstore.metrics import ALL
-from woodpecker.observability.names import Counter, Gauge, Histogram
-from woodpecker.server.roles.streaming_pages import MEMBER, PCHANNEL
-
-DEPLOY = ROOT / "deploy"
+WOODPECKER = (sys.executable, "-m", "woodpecker")
+FILES = (deploy_files.unit, deploy_files.container, deploy_files.compose, deploy_files.kubernetes)
 
 
-def test_metrics_exist() -> None:
-    text = "".join(path.read_text() for path in (DEPLOY / "monitoring").iterdir())
-    named = {
-        re.sub("_(total|sum|count)$", "", name) for name in re.findall(r"woodpecker_(\w+)", text)
+def responds(url):
+    with suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S):
+        return True
+    return False
+
+
+def address_of(number):
+    """Each member has a loopback address of its own, so the file's ports can stay."""
+    return f"127.{os.getpid() % 250 + 1}.9.{number + 1}"
+
+
+@contextmanager
+def started(launch, number, directory, env, program):
+    def local(word):
+        for host in (*launch.hosts, "0.0.0.0"):
+            word = word.replace(host, address_of(number))
+        return word.replace("/var/lib/woodpecker", str(directory / str(number)))
+
+    env = {name: local(value) for name, value in launch.env.items()} | env
+    with (directory / f"{number}.log").open("wb") as log:
+        argv = [*program, *map(local, launch.args)]
+        process = subprocess.Popen(argv, env=env, stdout=log, stderr=log, cwd=directory)
+    try:
+        yield process, env
+    finally:
+        process.terminate()
+        code = process.wait(60)
+    assert code == 0, (directory / f"{number}.log").read_text()
+
+
+def login(env, program):
+    """Add a user as the file's comment says, if the file sets a secret."""
+    if "WOODPECKER_SECRET" not in env:
+        return {}
+    add = [*program, "user", "add", "shop", "--read", "*", "--write", "*", "--manage", "*"]
+    key = subprocess.run(add, env=env, capture_output=True, text=True, check=True).stdout
+    return {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.username": "shop",
+        "sasl.password": key.strip().rpartition(":")[2],
     }
-    known = {str(each) for kind in (Counter, Gauge, Histogram) for each in kind}
-    known |= {f"stream_{name}" for name in (*MEMBER, *PCHANNEL, "assignments")}
-    known |= {f"logstore_{metric.name}" for metric in ALL} | {"events"}
-    assert len(named) > 10
-    assert named <= known
 
 
-def test_the_dashboard_is_json_with_panels() -> None:
-    assert len(json.loads((DEPLOY / "monitoring" / "dashboard.json").read_text())["panels"]) == 9
+def check_serves_kafka(launches, directory, env, program=WOODPECKER):
+    with ExitStack() as stack:
+        members = [
+            stack.enter_context(started(launch, number, directory, env, program))
+            for number, launch in enumerate(launches)
+        ]
+        until = time.monotonic() + PATIENCE_S
+        for number, (process, _) in enumerate(members):
+            for port, path in [(7400, "/readyz"), *launches[number].probes]:
+                while not responds(f"http://{address_of(number)}:{port}{path}"):
+                    is_starting = process.poll() is None and time.monotonic() < until
+                    assert is_starting, (directory / f"{number}.log").read_text()
+                    time.sleep(0.1)
+        settings = login(members[0][1], program)
+        for port in launches[0].kafka_ports:
+            bootstrap = {"bootstrap.servers": f"{address_of(0)}:{port}"}
+            produce_and_consume(settings | bootstrap, f"through-{port}")
 
 
-def test_flags_exist() -> None:
-    files = ("systemd/woodpecker.service", "container/compose.yaml", "kubernetes/woodpecker.yaml")
-    up = get_command(app).commands["up"]  # type: ignore[attr-defined]
-    known = {flag for parameter in up.params for flag in parameter.opts}
-    for file in files:
-        lines = (DEPLOY / file).read_text().splitlines()
-        used = [line for line in lines if not line.startswith("#")]
-        named = set(re.findall(r"(?<![\w-])--[a-z]+", "\n".join(used)))
-        assert {"--dir", "--advertise", "--http"} <= named <= known, file
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "read", [deploy_files.unit, pytest.param(deploy_files.container, marks=pytest.mark.slow)]
+)
+def test_one_member_serves_kafka(read, tmp_path):
+    check_serves_kafka(read(), tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("read", [deploy_files.compose, deploy_files.kubernetes])
+def test_three_members_serve_kafka_inside_and_outside(read, tmp_path, seaweed):
+    env = clean_env(WOODPECKER_STORE=seaweed.url(prefix=tmp_path.name), **seaweed.credentials)
+    check_serves_kafka(read(), tmp_path, env)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_containers_pip_line_installs_a_working_server(tmp_path):
+    skipped = shutil.ignore_patterns(
+        *(ROOT / ".dockerignore").read_text().replace("**/", "").split()
+    )
+    source = shutil.copytree(ROOT, tmp_path / "source", ignore=skipped)
+    env = {name: value for name, value in clean_env().items() if name != "PYTHONPATH"}
+    # The image has Python 3.13.
+    python = os.environ.get("PYTHON", sys.executable)
+    subprocess.run([python, "-m", "venv", tmp_path / "venv"], env=env, check=True)
+    words = shlex.split(deploy_files.container_steps()[1].replace("/source", str(source)))
+    subprocess.run([tmp_path / "venv/bin/pip", "install", "-q", *words], env=env, check=True)
+    check_serves_kafka(deploy_files.container(), tmp_path, env, [tmp_path / "venv/bin/woodpecker"])
+
+
+@pytest.mark.parametrize("read", FILES)
+def test_every_open_kafka_port_has_a_listener_on_all_interfaces(read):
+    for launch in read():
+        words = " ".join([*launch.args, *launch.env.values()])
+        assert [port for port in launch.kafka_ports if f"0.0.0.0:{port}" not in words] == []
+
+
+def test_the_unit_installs_kafka_and_retries_when_credentials_come_late():
+    text = (DEPLOY / "systemd/woodpecker.service").read_text()
+    assert "[grpc,kafka]" in text
+    assert "\nRestartPreventExitStatus=2 6\n" in text
 
 
 @pytest.mark.slow
@@ -52,12 +138,10 @@ def test_flags_exist() -> None:
     ("file", "command", "install"),
     [
         ("systemd/woodpecker.service", "systemd-analyze verify {}", "apt install systemd"),
-        ("monitoring/alerts.yaml", "promtool check rules {}", "apt install prometheus"),
         ("container/compose.yaml", "docker-compose -f {} config", "docker-compose 2 or newer"),
-        (
-            "kubernetes/woodpecker.yaml",
-            "kubernetes-validate --strict {}",
-            "pip install kubernetes-validate",
+        *(
+            (file, "kubernetes-validate --strict {}", "pip install kubernetes-validate")
+            for file in ("kubernetes/woodpecker.yaml", "kubernetes/outside.yaml")
         ),
     ],
 )

@@ -1,0 +1,102 @@
+"""Reads from each file in deploy/ how it starts its members."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from dataclasses import dataclass, field
+
+import yaml
+from tests.docs.pages import ROOT
+
+DEPLOY = ROOT / "deploy"
+
+
+@dataclass
+class Launch:
+    """One member's arguments and environment, with the file's variables expanded.
+
+    Attributes:
+        hosts: the names by which the file refers to this member.
+        kafka_ports: the ports that the file opens for Kafka clients.
+        probes: the HTTP paths that the file expects to succeed, with their port.
+    """
+
+    args: list[str]
+    env: dict[str, str]
+    hosts: list[str]
+    kafka_ports: list[int]
+    probes: list[tuple[int, str]] = field(default_factory=list)
+
+
+def _expand(text, pattern, values):
+    return re.sub(pattern, lambda found: values[found[1]], text)
+
+
+def unit():
+    lines = (DEPLOY / "systemd/woodpecker.service").read_text().splitlines()
+    settings = [
+        line.removeprefix("Environment=") for line in lines if line.startswith("Environment=")
+    ]
+    settings += (DEPLOY / "systemd/woodpecker.env").read_text().splitlines()
+    env = dict(line.split("=", 1) for line in settings if line and not line.startswith("#"))
+    (command,) = (line for line in lines if line.startswith("ExecStart="))
+    args = shlex.split(_expand(command, r"\$\{(\w+)\}", env))[1:]
+    return [Launch(args, env, ["auto"], [9092], [(7400, "/metrics")])]
+
+
+def container_steps():
+    """Return the last use of each instruction in the Containerfile, and its pip requirement."""
+    text = (DEPLOY / "container/Containerfile").read_text().replace("\\\n", " ")
+    steps = dict(re.findall(r"^([A-Z]+) (.*)", text, re.MULTILINE))
+    return steps, re.search(r"pip install (.*)", text)[1]
+
+
+def container():
+    steps, _ = container_steps()
+    assert json.loads(steps["ENTRYPOINT"]) == ["woodpecker"]
+    assert {"9092", "7400"} <= set(steps["EXPOSE"].split())
+    return [Launch(json.loads(steps["CMD"]), {}, ["localhost"], [9092], [(7400, "/metrics")])]
+
+
+def compose():
+    text = (DEPLOY / "container/compose.yaml").read_text()
+    services = yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text))["services"]
+    (scraped,) = yaml.safe_load((DEPLOY / "container/targets.yaml").read_text())
+    launches = []
+    for name, _, http_port in (target.partition(":") for target in scraped["targets"]):
+        service = services[name]
+        ((host, published, port),) = (one.split(":") for one in service["ports"])
+        assert published == port
+        health = re.search(r":(\d+)(/\w+)", service["healthcheck"]["test"][-1])
+        probes = [(int(health[1]), health[2]), (int(http_port), "/metrics")]
+        args, env = service["command"], service["environment"]
+        launches.append(Launch(args, env, [name, host], [9092, int(port)], probes))
+    return launches
+
+
+def kubernetes():
+    objects = yaml.safe_load_all((DEPLOY / "kubernetes/woodpecker.yaml").read_text())
+    kinds = {one["kind"]: one for one in objects}
+    template = kinds["StatefulSet"]["spec"]["template"]
+    (member,) = template["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in member["ports"]}
+    served = {port["name"]: port["port"] for port in kinds["Service"]["spec"]["ports"]}
+    checks = [member[name]["httpGet"] for name in ("readinessProbe", "livenessProbe")]
+    probes = [(ports[check["port"]], check["path"]) for check in checks]
+    probes.append((int(template["metadata"]["annotations"]["prometheus.io/port"]), "/metrics"))
+    balancers = list(yaml.safe_load_all((DEPLOY / "kubernetes/outside.yaml").read_text()))
+    assert len(balancers) == kinds["StatefulSet"]["spec"]["replicas"]
+    launches = []
+    for balancer in balancers:
+        (pod,) = balancer["spec"]["selector"].values()
+        fields = {"metadata.name": pod, "metadata.namespace": "default"}
+        env = dict(kinds["Secret"]["stringData"])
+        for one in member["env"]:
+            env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+        args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
+        hosts = [f"{pod}.woodpecker.default.svc", f"{pod}.{env['OUTSIDE_DOMAIN']}"]
+        kafka_ports = [served["kafka"], balancer["spec"]["ports"][0]["port"]]
+        launches.append(Launch(args, env, hosts, kafka_ports, probes))
+    return launches
