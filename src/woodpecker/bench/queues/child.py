@@ -22,9 +22,9 @@ from woodpecker.errors import Unavailable
 from woodpecker.host.machine import now
 
 JOB_BYTES = 256
-SEND_BATCH, MOST_BATCHES = 100, 10
+SEND_BATCH, MOST_BATCHES = 100, 30
 # The backlog under a flood, in workers' batches. It keeps all busy, and is soon worked off.
-BACKLOG_BATCHES = 50
+BACKLOG_BATCHES = 100
 POLL_S, STUCK_S = 0.001, 30.0
 
 
