@@ -100,11 +100,11 @@ class Directly:
     def directly(self, place, monkeypatch):
         place.direct_port, write = 0, Route.write
 
-        async def once_attached(route, frame):
+        async def once_attached(route, frame, **options):
             route.busy.set()
             while route._is_client and not (route._direct or route._is_cut):
                 await asyncio.sleep(0.001)
-            await write(route, frame)
+            await write(route, frame, **options)
 
         monkeypatch.setattr(Route, "write", once_attached)
 

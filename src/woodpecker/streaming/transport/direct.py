@@ -17,6 +17,7 @@ from woodpecker.host.sockets import keep_alive
 _LENGTH = Struct(">I")
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # of the buffer
 JOINED_BYTES = 64 << 10  # up to here a copy costs less than a system call
+HELD_BYTES = 4 << 10  # of small frames that wait for the next one
 IDLE_S = 5
 PROBE_S = 5
 DEAD_MS = 60_000  # also of a peer that lives and reads nothing
@@ -31,6 +32,7 @@ class Direct(asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(LEAST_BYTES))
         self._start = self._end = 0  # of what came and was not read
         self._wanted = 0
+        self._unsent = b""
         self._is_deaf = False
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
@@ -47,15 +49,22 @@ class Direct(asyncio.BufferedProtocol):
             raise ConnectionError(f"a frame of {size_bytes} bytes; {max_bytes} are taken at most")
         return await self._take(size_bytes)
 
-    async def write(self, frame: bytes) -> None:
-        """Send it as soon as the network has taken those before."""
+    async def write(self, frame: bytes, *, has_more: bool = False) -> None:
+        """Send it as soon as the network has taken those before.
+
+        Args:
+            has_more: another frame follows at once, so small ones may share its system call.
+        """
         await self._writable.wait()
         transport = self._open()
-        if len(frame) <= JOINED_BYTES:
-            transport.write(_LENGTH.pack(len(frame)) + frame)
-        else:
-            transport.write(_LENGTH.pack(len(frame)))
+        head, self._unsent = self._unsent + _LENGTH.pack(len(frame)), b""
+        if len(frame) > JOINED_BYTES:
+            transport.write(head)
             transport.write(memoryview(frame))
+        elif has_more and len(head) + len(frame) <= HELD_BYTES:
+            self._unsent = head + frame
+        else:
+            transport.write(head + frame)
 
     def stop_listening(self) -> None:
         """Drop what comes from now on; only so is the peer's end seen behind it."""

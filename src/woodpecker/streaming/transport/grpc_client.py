@@ -329,7 +329,9 @@ class GrpcStream:
     async def _write(self) -> None:
         try:
             while (frame := await self._out.take()) is not None:
-                await self._route.write(self._method.up.encode(frame))
+                await self._route.write(
+                    self._method.up.encode(frame), has_more=self._out.has_frames
+                )
             await self._route.end_writing()
             await self._call.done_writing()
         except (Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError, ConnectionError):

@@ -74,8 +74,8 @@ class Route:
                 return self._counted(data)
             self._reads, self._may_leave = self._direct, True
 
-    async def write(self, frame: bytes) -> None:
-        """Send one. Raises: ValueError: it is too large."""
+    async def write(self, frame: bytes, *, has_more: bool = False) -> None:
+        """Send one; ``has_more`` is as for ``Direct.write``. Raises: ValueError: it is too large."""
         if self._writes is None and self._direct is not None and self._may_leave:
             await self._call.write(LEAVING)
             self._writes = self._direct
@@ -84,7 +84,7 @@ class Route:
         elif len(frame) > self._settings.max_frame_bytes:
             raise ValueError(f"{len(frame)} bytes are more than {self._settings.max_frame_bytes}")
         else:
-            await self._writes.write(frame)
+            await self._writes.write(frame, has_more=has_more)
 
     async def end_writing(self) -> None:
         """Lead the other side back to the call. A server returns when its client has read everything."""

@@ -268,7 +268,9 @@ class _ServerEnd:
         """Send what the service hands over, to its end. Raises: Refused: its end."""
         try:
             while (frame := await self._out.take()) is not None:
-                await self._route.write(self._method.down.encode(frame))
+                await self._route.write(
+                    self._method.down.encode(frame), has_more=self._out.has_frames
+                )
         except ConnectionError:
             raise ended(self._what) from None
         except Refused:

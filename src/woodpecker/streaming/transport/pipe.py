@@ -32,6 +32,11 @@ class Pipe(Generic[Frame]):
         self._reason: Refused | None = None
         self.is_closed = False
 
+    @property
+    def has_frames(self) -> bool:
+        """Whether a frame is waiting to be taken."""
+        return bool(self._frames)
+
     async def put(self, frame: Frame) -> None:
         """Hand over; waits while there is no room. Raises: Refused(UNKNOWN): closed, refused or cut."""
         async with self._turn:

@@ -126,6 +126,16 @@ async def test_a_few_dozen_small_frames_make_a_workers_stream_busy():
         await server.close()
 
 
+async def test_small_frames_that_are_sent_together_share_one_write(monkeypatch):
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        transport, writes = stream._route._direct._transport, []
+        write = transport.write
+        monkeypatch.setattr(transport, "write", lambda data: (writes.append(data), write(data)))
+        await exchange(stream, 1, 2)
+        assert len(writes) == 1
+
+
 async def test_an_idle_connection_gives_its_buffer_back(monkeypatch):
     monkeypatch.setattr(direct, "IDLE_S", 0)
     async with opened() as (_, _, stream):
