@@ -35,6 +35,7 @@ class ShareState:
 
     Attributes:
         lock: Is held while the group's queues are created, reset or deleted.
+        running: The unfinished tasks of all openings, also of those that were forgotten.
     """
 
     def __init__(self) -> None:
@@ -42,6 +43,7 @@ class ShareState:
         self.members: dict[str, GroupMember] = {}
         self.session_ends_ms: dict[str, float] = {}
         self.openings: dict[str, _Opening] = {}
+        self.running: dict[asyncio.Task[Refused | None], None] = {}
 
     def expire(self, now_ms: float) -> None:
         """Remove the members that have stopped sending heartbeats."""
@@ -75,7 +77,7 @@ class ShareStates:
     async def close(self) -> None:
         """Stop opening queues. The next coordinator opens those that are missing."""
         states = [state for groups in self._by_log.values() for state in groups.values()]
-        await cancel_and_wait(*(one.task for state in states for one in state.openings.values()))
+        await cancel_and_wait(*(task for state in states for task in state.running))
 
 
 class RunningShareGroup:
@@ -145,6 +147,8 @@ class RunningShareGroup:
         )
         if known is None or not is_current or now_ms >= known.started_ms + REOPEN_MS:
             task = self._runtime.spawn(self._try_to_open(topic), f"queues of group {self.name}")
+            self.state.running[task] = None
+            task.add_done_callback(self.state.running.pop)
             known = self.state.openings[name] = _Opening(task, now_ms)
         return known
 
