@@ -122,7 +122,9 @@ def _as_kafka_sees(server, topic, count):
 def test_each_message_has_the_partition_and_offset_that_kafka_clients_see(cli, server):
     cli.ok("channel", "create", "parts", "--partitions", "2")
     typed = [word for at in range(8) for word in ("-m", json.dumps({"id": at % 4, "n": at}))]
-    assert b"8 messages to a channel of 2" in cli.ok("produce", "parts", "--key-from", "id", *typed)
+    assert b"8 messages to parts, which has 2" in cli.ok(
+        "produce", "parts", "--key-from", "id", *typed
+    )
     cli.ok("produce", "parts:1", "--transaction", "-m", "t0", "-m", "t1")
     producer = Producer({"bootstrap.servers": server.kafka, "linger.ms": 1000})
     for at in range(4):

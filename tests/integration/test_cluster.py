@@ -224,7 +224,7 @@ def _commands(url: str) -> None:
     command(*store, "log", "create", "lines")
     command(*store, "append", "lines", stdin=b"one\ntwo\n")
     assert command(*store, "read", "lines") == b"one\ntwo\n"
-    assert b"is sound" in command(*store, "log", "verify", "lines")
+    assert b"is intact" in command(*store, "log", "verify", "lines")
     nodes = json.loads(command(*store, "-o", "json", "node", "list"))
     assert [(node["node"], node["role"], node["state"]) for node in nodes] == [
         (f"node-{number}", "logstore", "active") for number in (1, 2, 3)

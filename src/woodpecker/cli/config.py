@@ -14,7 +14,7 @@ from woodpecker.config import Value
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Settings and where they come from.")
+    group = Group(help="Show the settings and where they come from.")
     group.callback()(_group)  # keeps "explain" a command of its own while it is the only one
     group.command("explain")(explain)
     app.add_typer(group, name="config")
@@ -25,7 +25,7 @@ def _group() -> None:
 
 
 def explain(ctx: typer.Context) -> None:
-    """Print each setting with its value, source, unit, default and bounds."""
+    """Print each setting with its value, source, unit, default and range."""
     session: Session = ctx.obj
     rows = [
         {
@@ -45,7 +45,10 @@ def explain(ctx: typer.Context) -> None:
         return
     columns = ("name", "value", "source", "unit", "default", "bounds")
     print_table(columns, [[row[column] for column in columns] for row in rows])
-    print(f"\nfile read: {session.config.file or 'none'}. Where files may lie: woodpecker docs cli")
+    print(
+        f"\nConfiguration file: {session.config.file or 'none'}. `woodpecker docs cli` "
+        "explains where it is looked for."
+    )
 
 
 def _without_secrets(value: Value) -> Value:

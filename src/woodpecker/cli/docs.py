@@ -27,7 +27,7 @@ def add_to(app: typer.Typer) -> None:
 def docs(
     ctx: typer.Context,
     page: Annotated[
-        str, typer.Argument(help="page to print; without it the pages are listed")
+        str, typer.Argument(help="The page to print. Without it, the pages are listed.")
     ] = "",
 ) -> None:
     """Print a page of the manual."""
@@ -46,7 +46,7 @@ def docs(
         print_json(rows)
         return
     print_table(("page", "sections"), [(row["page"], ", ".join(row["sections"])) for row in rows])
-    print(f"\nwoodpecker docs PAGE prints one. The files are in {directory}")
+    print(f"\nPrint a page with `woodpecker docs PAGE`. The files are in {directory}")
 
 
 def _describe(path: Path) -> dict[str, str | list[str]]:

@@ -32,40 +32,59 @@ class Bound:
 
 
 BOUNDS: dict[str, Bound] = {
-    "mode": Bound(text="kind of segments", choices=tuple(Kind)),
-    "segment_max_bytes": Bound(text="roll after this many bytes", low=64 << 10, high=16 << 30),
-    "segment_max_age_s": Bound(text="roll after this many seconds", low=1, high=30 * 86_400),
-    "segment_max_blocks": Bound(text="roll after this many blocks", low=1, high=1_000_000),
+    "mode": Bound(text="where open segments are written", choices=tuple(Kind)),
+    "segment_max_bytes": Bound(
+        text="start a new segment after this many bytes", low=64 << 10, high=16 << 30
+    ),
+    "segment_max_age_s": Bound(
+        text="start a new segment after this many seconds", low=1, high=30 * 86_400
+    ),
+    "segment_max_blocks": Bound(
+        text="start a new segment after this many blocks", low=1, high=1_000_000
+    ),
     "queue_max_bytes": Bound(
-        text="bytes a writer holds before append waits", low=64 << 10, high=4 << 30
+        text="bytes that a writer queues before an append has to wait", low=64 << 10, high=4 << 30
     ),
     "linger_ms": Bound(text="wait this long for a fuller block", low=0, high=LONGEST_WAIT_MS),
     "max_cost_per_month": Bound(
-        text="mode object: dollars for PUTs of blocks, $5 a million; waits for fuller blocks once spent",
+        text="in mode object, dollars to spend on PUTs; the writer batches more to stay within it",
         low=1,
         high=1_000_000,
         nullable=True,
     ),
-    "compression": Bound(text="compression of blocks", choices=("none", "zstd", "lz4")),
+    "compression": Bound(text="how blocks are compressed", choices=("none", "zstd", "lz4")),
     "retention_age_s": Bound(
-        text="trim entries older than this", low=1, high=100 * 366 * 86_400, nullable=True
+        text="remove entries that are older than this",
+        low=1,
+        high=100 * 366 * 86_400,
+        nullable=True,
     ),
-    "retention_bytes": Bound(text="trim when larger than this", low=1, high=1 << 62, nullable=True),
-    "timestamps": Bound(text="policy for timestamps", choices=POLICIES),
+    "retention_bytes": Bound(
+        text="remove the oldest entries when the log exceeds this size",
+        low=1,
+        high=1 << 62,
+        nullable=True,
+    ),
+    "timestamps": Bound(text="how the timestamps of entries are chosen", choices=POLICIES),
     "append_timeout_ms": Bound(
-        text="an append without an answer fails after this", low=100, high=3_600_000
+        text="an append that gets no response fails after this time", low=100, high=3_600_000
     ),
-    "max_producers": Bound(text="producer sessions remembered", low=1, high=65_536),
-    "replicas": Bound(text="mode quorum: nodes that get each block", low=3, high=5, step=2),
-    "placement": Bound(text="mode quorum: how these nodes are chosen", choices=STRATEGIES),
+    "max_producers": Bound(
+        text="number of producers remembered for deduplication", low=1, high=65_536
+    ),
+    "replicas": Bound(
+        text="in mode quorum, the number of nodes that get each block", low=3, high=5, step=2
+    ),
+    "placement": Bound(text="in mode quorum, how the nodes are chosen", choices=STRATEGIES),
     "affinity": Bound(
-        text="mode quorum: soft takes other nodes rather than none", choices=SOFT_HARD
+        text="in mode quorum, soft allows other nodes when too few match the placement",
+        choices=SOFT_HARD,
     ),
     "placement_zones": Bound(
-        text="mode quorum: zones to choose from, joined by commas", is_list=True, nullable=True
+        text="in mode quorum, the zones to choose nodes from", is_list=True, nullable=True
     ),
     "placement_groups": Bound(
-        text="mode quorum: resource groups to choose from", is_list=True, nullable=True
+        text="in mode quorum, the resource groups to choose nodes from", is_list=True, nullable=True
     ),
 }
 

@@ -246,7 +246,7 @@ def test_trim_verify_collect_recover(cli: Cli, tmp_path: Path) -> None:
     assert cli.json("log", "gc", "x")["errors"] == {}
     assert cli.json("log", "gc")["logs"] == 1
     assert cli.json("log", "verify", "x", "--repair")["next_seq"] == 4
-    assert b"is sound" in cli.ok("log", "verify", "x")
+    assert b"is intact" in cli.ok("log", "verify", "x")
     assert cli.json("log", "recover", "x") == {"next_seq": 4, "loss": None}
     assert "beyond" in cli.fails(12, "log", "trim", "x", "--before", "5") or True
     assert "'y'" in cli.fails(4, "log", "gc", "y")
@@ -308,7 +308,7 @@ def test_a_loss_that_was_accepted_is_told(cli: Cli) -> None:
     told = cli.ok("log", "recover", "x", "--accept-loss").decode()
     assert "with a loss" in told
     assert "seq 0 and later" in told
-    assert "good order" in cli.ok("log", "recover", "x").decode()
+    assert "without loss" in cli.ok("log", "recover", "x").decode()
 
 
 @pytest.mark.parametrize("command", ["export", "import"])

@@ -105,7 +105,7 @@ def test_entry_of_a_line_of_json(line: bytes, expected: Entry) -> None:
 )  # fmt: skip
 def test_bad_json_is_refused_with_the_line_and_what_is_needed(line: bytes) -> None:
     cutter = JsonLines()
-    with pytest.raises(InvalidRequest, match=r"line 3 is no entry as JSON: .*--format lines"):
+    with pytest.raises(InvalidRequest, match=r"line 3 is not a valid entry: .*--format lines"):
         cutter.cut(b'{"payload": "1"}\n\n' + line + b"\n")
 
 

@@ -58,7 +58,7 @@ async def test_ready_when_it_says_so_and_ended_politely(tmp_path: Path) -> None:
 
 async def test_one_that_ends_at_once_is_told_with_the_end_of_its_output(tmp_path: Path) -> None:
     child = await Child.start(program(tmp_path, "raise SystemExit('no disk')"), tmp_path)
-    with pytest.raises(Unavailable, match=r"one ended at once; .*one\.log ends with: no disk"):
+    with pytest.raises(Unavailable, match=r"one exited immediately; .*one\.log ends with: no disk"):
         await child.wait_ready()
 
 

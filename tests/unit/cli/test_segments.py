@@ -39,7 +39,7 @@ def test_fence_and_seal(log: Cli) -> None:
     log.json("segment", "seal", "orders")
     assert {s["state"] for s in log.json("segment", "list", "orders")} == {"sealed"}
     assert log.json("segment", "seal", "orders") == {"name": "orders", "sealed": 0}
-    assert b"0 segments sealed now" in log.ok("segment", "seal", "orders")
+    assert b"sealed 0 segments" in log.ok("segment", "seal", "orders")
     assert b"its next seq is 3" in log.ok("segment", "fence", "orders", "--yes")
 
 

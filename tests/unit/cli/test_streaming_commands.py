@@ -134,7 +134,9 @@ def test_a_port_that_is_taken_is_all_that_is_said(tmp_path) -> None:
 
 
 def test_a_transaction_that_never_was_is_not_called_forgotten() -> None:
-    assert transaction_state("forgotten") == "not known: it never was, or was forgotten"
+    assert (
+        transaction_state("forgotten") == "not known: it never existed, or its record has expired"
+    )
     assert transaction_state("aborted") == "aborted"
 
 
@@ -244,7 +246,8 @@ async def test_a_transaction_that_is_stopped_says_what_becomes_of_it(capsys) -> 
             with pytest.raises(asyncio.CancelledError):
                 await task
     assert (
-        capsys.readouterr().err == "woodpecker: stopped; nothing of the transaction will be seen\n"
+        capsys.readouterr().err
+        == "woodpecker: stopped; no message of the transaction will be delivered\n"
     )
 
 

@@ -42,9 +42,7 @@ def test_a_writer_that_is_fenced_is_told_of_or_spared(cli: Cli, options) -> None
         assert cli.ok("read", "orders") == b"ours\nmore\ntheirs\n"
     else:
         assert (done.exit_code, outcome) == (0, "fenced")
-        assert (
-            done.stderr == "orders was open: the program that writes it, if it lives, is fenced\n"
-        )
+        assert done.stderr == "orders was open, so its previous writer has been fenced\n"
         assert cli.ok("read", "orders") == b"ours\ntheirs\n"
 
 
@@ -69,6 +67,6 @@ def test_entries_are_printed_by_a_template(cli: Cli) -> None:
     cli.ok("append", "orders", "-e", "paid", "-e", "packed")
     assert cli.ok("read", "orders", "--template", r"%o\t%v %%") == b"0\tpaid %\n1\tpacked %\n"
     assert cli.ok("read", "orders", "--template", "%t", "--limit", "1").startswith(b"20")
-    assert "%k means nothing here; there are %o, %t, %v" in cli.fails(
+    assert "%k is not a placeholder of this command; use %o, %t, %v" in cli.fails(
         3, "read", "orders", "--template", "%k"
     )

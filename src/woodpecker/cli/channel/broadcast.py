@@ -17,7 +17,12 @@ if TYPE_CHECKING:
     from woodpecker.streaming.requests import BroadcastInfo, Request
 
 Key = Annotated[
-    str, typer.Argument(metavar="KEY", help="key of the broadcast: one key is sent only once")
+    str,
+    typer.Argument(
+        metavar="KEY",
+        help="The key of the broadcast. Repeating a key returns the first result and sends "
+        "nothing.",
+    ),
 ]
 SEND = "send"
 
@@ -34,7 +39,9 @@ class _Commands(Subcommands):
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
     group = Group(
-        cls=_Commands, help="Send one message to several channels, once to each: KEY --to a,b"
+        cls=_Commands,
+        help="Send one message to several channels, exactly once to each.\n\n`woodpecker "
+        "broadcast KEY --to a,b` is short for `woodpecker broadcast send KEY --to a,b`.",
     )
     group.command(SEND)(send)
     group.command("list")(list_broadcasts)
@@ -46,18 +53,26 @@ def add_to(app: typer.Typer) -> None:
 def send(
     ctx: typer.Context,
     key: Key,
-    to: Annotated[str, typer.Option("--to", metavar="A,B", help="names of channels")],
-    payload: Annotated[str, typer.Option(metavar="TEXT", help="text of the message")] = "",
-    type_: Annotated[str, typer.Option("--type", metavar="T", help="type of the message")] = "",
+    to: Annotated[
+        str, typer.Option("--to", metavar="A,B", help="The channels, separated by commas.")
+    ],
+    payload: Annotated[str, typer.Option(metavar="TEXT", help="The text of the message.")] = "",
+    type_: Annotated[
+        str, typer.Option("--type", metavar="T", help="The type of the message.")
+    ] = "",
     resource: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="name: broadcasts that share one have the same order on all channels; repeatable",
+            help="Broadcasts that name the same resource arrive in the same order on all "
+            "channels. Can be repeated.",
         ),
     ] = None,
 ) -> None:
-    """Send one message to all given channels, or to none. Returns when all have it."""
+    """Send one message to all of the given channels, or to none.
+
+    The command returns when every channel has the message.
+    """
     from woodpecker.streaming.requests import Broadcast
 
     request = Broadcast(
@@ -71,7 +86,7 @@ def send(
 
 
 def list_broadcasts(ctx: typer.Context) -> None:
-    """List unfinished broadcasts: pending ones, and parked ones that need a decision."""
+    """List the broadcasts that are pending, or parked until you resume them."""
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> list[BroadcastInfo]:
@@ -91,7 +106,7 @@ def list_broadcasts(ctx: typer.Context) -> None:
 
 
 def show(ctx: typer.Context, key: Key) -> None:
-    """Show one broadcast, with its place in each channel."""
+    """Show the state of a broadcast and its position in each channel."""
     from woodpecker.streaming.requests import GetBroadcast
 
     _ask(ctx, GetBroadcast(key=key), f"find broadcast {key!r}", changes=False)
@@ -101,10 +116,10 @@ def resume(
     ctx: typer.Context,
     key: Key,
     skip: Annotated[
-        bool, typer.Option("--skip", help="skip channels that cannot be written")
+        bool, typer.Option("--skip", help="Skip the channels that cannot be written.")
     ] = False,
 ) -> None:
-    """Try a parked broadcast again."""
+    """Retry a parked broadcast."""
     from woodpecker.streaming.requests import ResumeBroadcast
 
     _ask(ctx, ResumeBroadcast(key=key, skip=skip), f"resume broadcast {key!r}")

@@ -13,7 +13,7 @@ from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import Group
 from woodpecker.cli.common.completion import channel_names
-from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
+from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from woodpecker.streaming.requests import Channel, CursorState
 
 ChannelName = Annotated[
-    str, typer.Argument(metavar="NAME", help="name of the channel", autocompletion=channel_names)
+    str,
+    typer.Argument(metavar="NAME", help="The name of the channel.", autocompletion=channel_names),
 ]
 PAGE = 1000
 ALTERED = ("name", "partitions", "retention_age_s", "retention_bytes", "compaction", "attributes")
@@ -36,7 +37,10 @@ MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: their group."""
-    group = Group(help="Channels of the streaming service.")
+    group = Group(
+        help="Create, inspect, change and delete channels.\n\nKafka clients see each channel "
+        "as a topic."
+    )
     group.command("create")(create)
     group.command("list")(list_channels)
     group.command("describe")(describe)
@@ -49,24 +53,43 @@ def add_to(app: typer.Typer) -> typer.Typer:
 def create(
     ctx: typer.Context,
     names: Annotated[
-        list[str], typer.Argument(metavar="NAME...", help="of the channels; -: lines of stdin")
+        list[str],
+        typer.Argument(
+            metavar="NAME...",
+            help="The names of the channels, or - to read one name per line from stdin.",
+        ),
     ],
-    exist_ok: Annotated[bool, typer.Option("--exist-ok", help="no error if it exists")] = False,
+    exist_ok: Annotated[
+        bool, typer.Option("--exist-ok", help="Succeed if the channel already exists.")
+    ] = False,
     retention_age_s: Annotated[
         int | None,
         typer.Option(
-            parser=whole_seconds, metavar="N|7d", help="age at which messages may be removed"
+            parser=whole_seconds, metavar="N|7d", help="Remove messages that are older than this."
         ),
     ] = None,
     attribute: Annotated[
         list[str] | None,
-        typer.Option(metavar="KEY=TEXT", help="your own text, kept with the channel; repeatable"),
+        typer.Option(
+            metavar="KEY=TEXT",
+            help="Store your own key and value with the channel. Can be repeated.",
+        ),
     ] = None,
     partitions: Annotated[
-        int, typer.Option(min=1, metavar="N", help="messages with the same key go to the same one")
+        int,
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="The number of partitions. Messages with the same key go to the same partition.",
+        ),
     ] = 1,
     own_log: Annotated[
-        bool, typer.Option("--own-log", help="a log for each partition; for large channels")
+        bool,
+        typer.Option(
+            "--own-log",
+            help="Give each partition its own log instead of a shared one. This suits large "
+            "channels.",
+        ),
     ] = False,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
@@ -75,7 +98,7 @@ def create(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
 ) -> None:
-    """Create channels: one, or many at a time."""
+    """Create one or more channels."""
     session: Session = ctx.obj
     session.writable()
     compaction = policy.compaction_from(
@@ -124,22 +147,19 @@ def _print_created(session: Session, channels: list[ClientChannel], *, is_one: b
         print_json(facts[0] if is_one else facts)
         return
     for channel in channels:
-        print(f"channel {channel.name} is there, {_place(channel)}")
-
-
-def _place(channel: ClientChannel) -> str:
-    if channel.partitions > 1:
-        return f"with {channel.partitions} partitions"
-    return f"number {channel.vcid} on {channel.pchannel}"
+        print(f"channel {channel.name} is ready, with {counted(channel.partitions, 'partition')}")
 
 
 def list_channels(
     ctx: typer.Context,
-    prefix: Annotated[str, typer.Option(metavar="TEXT", help="only names with this prefix")] = "",
+    prefix: Annotated[
+        str, typer.Option(metavar="TEXT", help="List only names that start with this prefix.")
+    ] = "",
     sizes: Annotated[
         bool,
         typer.Option(
-            "--sizes", help="with messages, size and rate; reads each channel for a second at most"
+            "--sizes",
+            help="Also show messages, size and rate. This reads each channel for up to a second.",
         ),
     ] = False,
 ) -> None:
@@ -170,7 +190,7 @@ def list_channels(
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:
-    """Show a channel: its pchannel, size, read point and cursors."""
+    """Show the settings, size, partitions and subscriptions of a channel."""
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> dict[str, Any]:
@@ -218,7 +238,7 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     for key in ("retention_age_s", "retention_bytes"):
         found[key] = policy.limit_text(found[key])
     found["cursors"] = "\n".join(
-        f"{c['cursor']}: all below seq {c['seq']}.{c['index']} is done" for c in cursors
+        f"{c['cursor']}: acknowledged up to seq {c['seq']}.{c['index']}" for c in cursors
     )
     found["compaction"] = policy.compaction_text(found["compaction"])
     if reasons := found.pop("not_enforced"):
@@ -238,29 +258,33 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
 def _reading(read_bytes: int, own_bytes: int) -> str:
     """What its neighbours in the log cost those who are behind."""
     if not read_bytes:
-        return "nobody was behind the buffer"
+        return "no consumer has had to read from the log"
     ratio = read_bytes / max(own_bytes, 1)
-    text = f"{ratio:.1f} bytes of log for each of the channel"
+    text = f"{ratio:.1f} bytes read from the log for each byte delivered"
     if ratio <= MOST_READ or not own_bytes:
         return text
-    return f"{text}: a log of its own (create --own-log) would suit it"
+    return f"{text}; a channel created with --own-log would read less"
 
 
 def alter(
     ctx: typer.Context,
     name: ChannelName,
     partitions: Annotated[
-        int | None, typer.Option(min=1, metavar="N", help="so many from now on; never fewer")
+        int | None, typer.Option(min=1, metavar="N", help="Increase the number of partitions to N.")
     ] = None,
     retention_age_s: Annotated[
         int | None,
         typer.Option(
-            parser=whole_seconds, metavar="N|7d", help="older messages may go; 0: none ever"
+            parser=whole_seconds,
+            metavar="N|7d",
+            help="Remove messages that are older than this. 0 means no limit.",
         ),
     ] = None,
     attribute: Annotated[
         list[str] | None,
-        typer.Option(metavar="KEY=TEXT", help="one that changes; repeatable"),
+        typer.Option(
+            metavar="KEY=TEXT", help="Set an attribute and keep the others. Can be repeated."
+        ),
     ] = None,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
@@ -269,7 +293,10 @@ def alter(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
 ) -> None:
-    """Change a channel. What is not given stays as it is."""
+    """Change the settings of a channel.
+
+    Settings that you do not give keep their values.
+    """
     session: Session = ctx.obj
     session.writable()
     attributes = attributes_of(attribute)
@@ -295,7 +322,7 @@ def alter(
             retention_bytes=retention_bytes,
         )
         facts = {field: getattr(channel, field) for field in ALTERED}
-        session.report(facts, f"channel {name} is altered")
+        session.report(facts, f"changed channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
 
@@ -317,16 +344,16 @@ def _cursor(state: CursorState) -> dict[str, Any]:
 def delete(
     ctx: typer.Context,
     name: ChannelName,
-    yes: Annotated[bool, typer.Option("--yes", help="do not ask for confirmation")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     missing_ok: Annotated[
-        bool, typer.Option("--missing-ok", help="no error if there is no such channel")
+        bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
     ] = False,
 ) -> None:
-    """Delete a channel with all its messages and cursors."""
+    """Delete a channel with all its messages and subscriptions."""
     session: Session = ctx.obj
     session.writable()
     if not yes and sys.stdin.isatty():
-        typer.confirm(f"delete channel {name} and all of its messages?", abort=True)
+        typer.confirm(f"Delete channel {name} and all of its messages?", abort=True)
 
     async def work(client: StreamingClient) -> None:
         try:
@@ -334,6 +361,6 @@ def delete(
         except NotFound:
             if not missing_ok:
                 raise
-        session.report({"name": name, "deleted": True}, f"channel {name} is deleted")
+        session.report({"name": name, "deleted": True}, f"deleted channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)

@@ -18,20 +18,22 @@ _milliseconds = amount("_ms", 0, _MOST)
 
 Compact = Annotated[
     bool | None,
-    typer.Option("--compact/--no-compact", help="keep only the newest message of each key"),
+    typer.Option("--compact/--no-compact", help="Keep only the newest message of each key."),
 ]
 RetentionBytes = Annotated[
     int | None,
     typer.Option(
         parser=amount("_bytes", 0, _MOST),
         metavar="N|10GB",
-        help="size of a partition above which its oldest messages are removed; 0: no limit",
+        help="Remove the oldest messages of a partition that exceeds this size. 0 means no limit.",
     ),
 ]
 MinLag = Annotated[
     int | None,
     typer.Option(
-        parser=_milliseconds, metavar="N|1h", help="with --compact: leave newer messages alone"
+        parser=_milliseconds,
+        metavar="N|1h",
+        help="With --compact, do not compact messages that are newer than this.",
     ),
 ]
 MaxLag = Annotated[
@@ -39,7 +41,8 @@ MaxLag = Annotated[
     typer.Option(
         parser=_milliseconds,
         metavar="N|1h",
-        help="with --compact: longest wait for a compaction; 0: no limit",
+        help="With --compact, the longest time that a message waits for compaction. 0 means "
+        "no limit.",
     ),
 ]
 DirtyRatio = Annotated[
@@ -47,7 +50,8 @@ DirtyRatio = Annotated[
     typer.Option(
         parser=amount("ratio", 0, 1, whole=False),
         metavar="0..1",
-        help="with --compact: start when this share of the bytes is new; default 0.5",
+        help="With --compact, start when this fraction of the bytes is not compacted yet. "
+        "[default: 0.5]",
     ),
 ]
 DeleteRetention = Annotated[
@@ -55,7 +59,7 @@ DeleteRetention = Annotated[
     typer.Option(
         parser=_milliseconds,
         metavar="N|1h",
-        help="with --compact: how long tombstones stay; default 1d",
+        help="With --compact, how long tombstones are kept. [default: 1d]",
     ),
 ]
 

@@ -29,10 +29,18 @@ class Form(StrEnum):
 
 Texts = Annotated[
     list[str] | None,
-    typer.Option("--message", "-m", metavar="TEXT", help="send this instead; repeatable"),
+    typer.Option(
+        "--message",
+        "-m",
+        metavar="TEXT",
+        help="Send this text instead of reading a file. Can be repeated.",
+    ),
 ]
 Delete = Annotated[
-    bool, typer.Option("--delete", help="each line or --message is a key; send a tombstone for it")
+    bool,
+    typer.Option(
+        "--delete", help="Treat each line or --message as a key, and send a tombstone for it."
+    ),
 ]
 
 
@@ -44,36 +52,49 @@ def add_to(app: typer.Typer) -> None:
 def produce(
     ctx: typer.Context,
     name: ChannelName,
-    file: Annotated[str | None, typer.Argument(metavar="[FILE]", help="default: stdin")] = None,
+    file: Annotated[
+        str | None, typer.Argument(metavar="[FILE]", help="The file to read. [default: stdin]")
+    ] = None,
     message: Texts = None,
     form: Annotated[
         Form,
-        typer.Option("--format", help="lines: a message per line; jsonl: as `consume` prints it"),
+        typer.Option(
+            "--format",
+            help="How to read the input: a message per line, or JSON lines as `consume` prints them.",
+        ),
     ] = Form.LINES,
     key_from: Annotated[
         str | None,
         typer.Option(
             metavar="FIELD",
-            help="each line is a JSON object; this field of it is the key",
+            help="Read each line as a JSON object, and use this field as the key.",
         ),
     ] = None,
-    key: Annotated[str | None, typer.Option(metavar="K", help="key of all messages")] = None,
+    key: Annotated[str | None, typer.Option(metavar="K", help="The key of all messages.")] = None,
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="T", help="type of all messages")
+        str | None, typer.Option("--type", metavar="T", help="The type of all messages.")
     ] = None,
     transaction: Annotated[
         bool,
         typer.Option(
-            "--transaction", help="one transaction: all messages become visible together, or none"
+            "--transaction",
+            help="Send everything in one transaction, so that consumers see all messages or none.",
         ),
     ] = False,
     producer: Annotated[
         str | None,
-        typer.Option(metavar="ID", help="name of the producer; another one of this name is fenced"),
+        typer.Option(
+            metavar="ID",
+            help="The name of the producer. An earlier producer with this name is fenced.",
+        ),
     ] = None,
     delete: Delete = False,
 ) -> None:
-    """Send FILE, stdin or --message to a channel. Prints the first and last position once all is durable."""
+    """Send the lines of a file or of stdin to a channel.
+
+    The command prints the number of messages once all of them are durable. With --output json, it
+    also prints the first and the last position.
+    """
     from woodpecker.cli.channel.sender import Request, send_input
 
     session: Session = ctx.obj
@@ -119,9 +140,12 @@ def _print(session: Session, request: Request, done: Produced) -> None:
         print("nothing was sent: the input is empty")
     elif request.transaction:
         txn = f"txn {request.name} {done.producer} {done.epoch} {done.transaction}"
-        print(f"sent {counted(done.count, 'message')} at seq {done.first.seq}, together: {txn}")
+        print(f"sent {counted(done.count, 'message')} to {request.name} in one transaction ({txn})")
     elif done.partitions > 1:
-        print(f"sent {counted(done.count, 'message')} to a channel of {done.partitions} partitions")
+        print(
+            f"sent {counted(done.count, 'message')} to {request.name}, which has "
+            f"{done.partitions} partitions"
+        )
     else:
-        print(f"sent {counted(done.count, 'message')}, seq {done.first.seq} .. {done.last.seq}")
+        print(f"sent {counted(done.count, 'message')} to {request.name}")
     sys.stdout.flush()

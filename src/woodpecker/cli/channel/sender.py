@@ -161,7 +161,7 @@ async def in_transaction(producer: Producer, feed: Feed | None, request: Request
     """Send the whole input as one transaction. Cancellation: what becomes of it is told on stderr."""
     count = 0
     transaction, session = producer.transaction(), producer.session
-    fate = "nothing of the transaction will be seen"
+    fate = "no message of the transaction will be delivered"
     try:
         async with transaction:
             async for messages in _messages(feed, request):
@@ -251,5 +251,4 @@ def _place(position: Position | None) -> Place | None:
 def _so_far(done: Produced) -> str:
     if done.first is None or done.last is None:
         return "nothing was acknowledged"
-    seqs = f", seq {done.first.seq} .. {done.last.seq}" if done.partitions == 1 else ""
-    return f"sent so far: {counted(done.count, 'message')}{seqs}"
+    return f"sent so far: {counted(done.count, 'message')}"

@@ -32,13 +32,13 @@ def _checked(transactional_id: str) -> str:
 
 
 Id = Annotated[
-    str, typer.Argument(metavar="ID", help="the producer's transactional.id", callback=_checked)
+    str, typer.Argument(metavar="ID", help="The producer's transactional.id.", callback=_checked)
 ]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Transactions of Kafka's producers: which are open, and aborting them.")
+    group = Group(help="Inspect and abort the transactions of Kafka producers.")
     group.command("list")(list_transactions)
     group.command("describe")(describe)
     group.command("abort")(abort)
@@ -48,11 +48,11 @@ def add_to(app: typer.Typer) -> None:
 def list_transactions(
     ctx: typer.Context,
     with_finished: Annotated[
-        bool, typer.Option("--all", help="also the ids whose last transaction is finished")
+        bool, typer.Option("--all", help="Also list the ids whose last transaction has finished.")
     ] = False,
     kafka: Brokers = None,
 ) -> None:
-    """List the unfinished transactions, for which readers of committed messages wait."""
+    """List the unfinished transactions, which hold back read_committed consumers."""
     session: Session = ctx.obj
     found = _with_admin(session, kafka, lambda admin: admin.all(with_finished=with_finished))
     if session.is_json:
@@ -63,7 +63,7 @@ def list_transactions(
 
 
 def describe(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> None:
-    """Show a transactional id, its producer and its newest transaction."""
+    """Show the producer and the latest transaction of a transactional id."""
     session: Session = ctx.obj
     found = _with_admin(session, kafka, lambda admin: admin.describe(transactional_id))
     if session.is_json:
@@ -88,7 +88,7 @@ def abort(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> No
     is_fenced = _with_admin(session, kafka, lambda admin: admin.abort(transactional_id))
     shown = one_line(transactional_id)
     text = (
-        f"the producer of {shown} is fenced, and what it had not committed is aborted"
+        f"fenced the producer of {shown} and aborted its open transaction"
         if is_fenced
         else f"{shown} has no open transaction, so nothing was changed"
     )

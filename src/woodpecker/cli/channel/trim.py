@@ -29,20 +29,25 @@ def trim(
     before: Annotated[
         str,
         typer.Option(
-            metavar="TIME|SEQ", help="the first messages to keep: a time, 30d (ago), latest, a seq"
+            metavar="TIME|SEQ",
+            help="The first message to keep: a time, an age such as 30d, latest, or a seq.",
         ),
     ],
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="show what would go, and change nothing")
+        bool, typer.Option("--dry-run", help="Show what would be removed, and change nothing.")
     ] = False,
     hold: Annotated[
-        bool, typer.Option("--hold", help="stop at the subscription that is furthest behind")
+        bool,
+        typer.Option(
+            "--hold", help="Keep the messages that a subscription has not acknowledged yet."
+        ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Drop old messages of a channel. Other channels in the same log keep theirs.
+    """Remove the oldest messages of a channel.
 
-    The disk has room again when all channels of that log have dropped what is as old.
+    Other channels in the same log keep their messages. `woodpecker docs retention` explains when
+    the space is freed.
     """
     from woodpecker.app.positions import start_of
 
@@ -60,20 +65,20 @@ def trim(
 
     if not dry_run and not yes and sys.stdin.isatty():
         found = run(dry_run=True)
-        typer.confirm(f"drop {_size(found)} of channel {name}?", abort=True, err=True)
+        typer.confirm(f"Remove {_size(found)} from channel {name}?", abort=True, err=True)
     report = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)
         print_json({"seq": facts.pop("position")["seq"], **facts})
         return
     print(f"channel {name} {'would begin' if dry_run else 'begins'} at seq {report.position.seq}")
-    print(f"{'it would drop' if dry_run else 'dropped'} {_size(report)}")
+    print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
-        print(f"held by subscription {report.held_by}")
+        print(f"subscription {report.held_by} holds back the rest")
     for cursor in report.behind:
         print(
-            f"subscription {cursor} has not acknowledged all of that: it goes on after "
-            f"`woodpecker subscription reset {name} {cursor} earliest`"
+            f"subscription {cursor} had not acknowledged all of these messages. To let it "
+            f"continue, run `woodpecker subscription reset {name} {cursor} earliest`"
         )
 
 

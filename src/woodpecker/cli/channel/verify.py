@@ -24,16 +24,18 @@ def add_to(group: typer.Typer) -> None:
 
 
 def verify(ctx: typer.Context, name: ChannelName) -> None:
-    """Read the archive of a channel from the store and check every byte.
+    """Read the archive of a channel from the store and verify its checksums.
 
-    The newest messages are only in the channel's log, which `log verify` checks.
+    The newest messages are not archived yet. Use `woodpecker log verify` on the channel's log for
+    those.
     """
     session: Session = ctx.obj
     with needing_the_store("`channel verify` reads the store itself, not the service"):
         found = session.with_client(lambda client: _verify(client, name), reads=True)
     session.report(
         found,
-        f"the archive of channel {name} is sound: {counted(found['messages'], 'message')} in "
+        f"the archive of channel {name} is intact: "
+        f"{counted(found['messages'], 'message')} in "
         f"{counted(found['slices'], 'slice')}, {bytes_text(found['bytes'])}",
     )
 

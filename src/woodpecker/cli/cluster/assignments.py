@@ -18,24 +18,35 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
-Pchannel = Annotated[str, typer.Argument(metavar="PCHANNEL", help="see `assignment list`")]
-NodeName = Annotated[str, typer.Argument(metavar="NODE", help="name of a streaming node")]
+Pchannel = Annotated[
+    str,
+    typer.Argument(
+        metavar="PCHANNEL", help="The pchannel, as `woodpecker assignment list` shows it."
+    ),
+]
+NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The name of a streaming node.")]
 
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: the group ``cluster``."""
-    group = whole = Group(help="The streaming service as a whole.")
+    group = whole = Group(help="Inspect, configure and upgrade the cluster.")
     group.callback()(_group)
     group.command("status")(status)
     app.add_typer(group, name="cluster")
-    group = Group(help="Which streaming node has which pchannel.")
+    group = Group(
+        help="Control which node leads which pchannel.\n\nA pchannel is a log that carries "
+        "the messages of many channels."
+    )
     group.command("list")(list_assignments)
     group.command("move")(move)
     group.command("freeze")(freeze)
     group.command("policy")(policy)
     group.command("add")(add)
     app.add_typer(group, name="assignment")
-    group = Group(help="Transactions of producers.")
+    group = Group(
+        help="Look up the transactions of native producers.\n\nFor the transactions of Kafka "
+        "producers, use `woodpecker transaction`."
+    )
     group.callback()(_group)
     group.command("describe")(describe_transaction)
     app.add_typer(group, name="txn")
@@ -54,7 +65,7 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
 
 
 def status(ctx: typer.Context) -> None:
-    """Show the coordinator, the nodes, and what pchannels wait for."""
+    """Show the coordinator, the nodes and the state of each pchannel."""
     session: Session = ctx.obj
     state = with_admin(session, cluster_state)
     if session.is_json:
@@ -84,7 +95,7 @@ def status(ctx: typer.Context) -> None:
 
 
 def list_assignments(ctx: typer.Context) -> None:
-    """List the pchannels: term, owner, state and load of each."""
+    """List the pchannels with their term, node, state and load."""
     session: Session = ctx.obj
     state = with_admin(session, cluster_state)
     if session.is_json:
@@ -117,46 +128,76 @@ def _row(info: PchannelInfo) -> tuple[object, ...]:
 def move(
     ctx: typer.Context,
     pchannel: Pchannel,
-    node: Annotated[str, typer.Argument(metavar="[NODE]", help="default: chosen by load")] = "",
+    node: Annotated[
+        str,
+        typer.Argument(metavar="[NODE]", help="The node to move it to. [default: chosen by load]"),
+    ] = "",
 ) -> None:
-    """Move a pchannel to another node. Its clients follow."""
+    """Move a pchannel to another node.
+
+    Clients reconnect to the new node automatically.
+    """
     from woodpecker.streaming.requests import Move
 
     _do(
         ctx,
         Move(pchannel=pchannel, node=node),
         f"move pchannel {pchannel}",
-        f"pchannel {pchannel} moves to {node or 'another node'}",
+        f"moving pchannel {pchannel} to {node or 'another node'}",
     )
 
 
 def freeze(
     ctx: typer.Context,
     node: NodeName,
-    off: Annotated[bool, typer.Option("--off", help="assign pchannels to it again")] = False,
+    off: Annotated[
+        bool, typer.Option("--off", help="Unfreeze the node, so that it gets new pchannels again.")
+    ] = False,
 ) -> None:
-    """Assign no more pchannels to a node. It keeps those it has."""
+    """Stop assigning new pchannels to a node.
+
+    The node keeps the pchannels that it already has.
+    """
     from woodpecker.streaming.requests import Freeze
 
-    said = f"node {node} takes part again" if off else f"node {node} gets nothing new"
-    what = f"let node {node} take part again" if off else f"freeze node {node}"
+    said = (
+        f"node {node} can get new pchannels again"
+        if off
+        else f"node {node} is frozen and gets no new pchannels"
+    )
+    what = f"unfreeze node {node}" if off else f"freeze node {node}"
     _do(ctx, Freeze(node=node, frozen=not off), what, said)
 
 
 def policy(
     ctx: typer.Context,
     balance: Annotated[
-        bool, typer.Option("--balance/--no-balance", help="move pchannels from full nodes")
+        bool,
+        typer.Option(
+            "--balance/--no-balance",
+            help="Move pchannels away from overloaded nodes. This is the default.",
+        ),
     ] = True,
     expected_nodes: Annotated[
         int,
-        typer.Option(min=0, metavar="N", help="nodes that a first start waits for, 15 s at most"),
+        typer.Option(
+            min=0,
+            metavar="N",
+            help="When the service first starts, wait up to 15 s for this many nodes.",
+        ),
     ] = 0,
 ) -> None:
-    """Set how pchannels are spread over the nodes. An option that is not given gets its default."""
+    """Set how pchannels are spread over the nodes.
+
+    An option that you do not give is reset to its default.
+    """
     from woodpecker.streaming.requests import SetPolicy
 
-    moves = "move from full nodes" if balance else "are not moved from full nodes"
+    moves = (
+        "are moved away from overloaded nodes"
+        if balance
+        else "are not moved away from overloaded nodes"
+    )
     waits = f"a first start waits for {expected_nodes} nodes" if expected_nodes else ""
     said = "; ".join(text for text in (f"pchannels {moves}", waits) if text)
     request = SetPolicy(balance=balance, expected_nodes=expected_nodes)
@@ -165,9 +206,14 @@ def policy(
 
 def add(
     ctx: typer.Context,
-    count: Annotated[int, typer.Argument(min=1, metavar="N", help="how many to add")],
+    count: Annotated[
+        int, typer.Argument(min=1, metavar="N", help="The number of pchannels to add.")
+    ],
 ) -> None:
-    """Add pchannels. They cannot be removed again."""
+    """Add pchannels to the service.
+
+    Pchannels cannot be removed later.
+    """
     from woodpecker.streaming.requests import AddPchannels
 
     _do(ctx, AddPchannels(count=count), f"add {count} pchannels", f"{count} pchannels were added")
@@ -190,11 +236,17 @@ def _do(ctx: typer.Context, request: Request[Any], what: str, said: str) -> None
 def describe_transaction(
     ctx: typer.Context,
     name: ChannelName,
-    producer: Annotated[str, typer.Argument(metavar="PRODUCER", help="its name or id")],
-    epoch: Annotated[int, typer.Argument(min=0, metavar="EPOCH")],
-    number: Annotated[int, typer.Argument(min=0, metavar="NUMBER", help="of the transaction")],
+    producer: Annotated[
+        str, typer.Argument(metavar="PRODUCER", help="The name or id of the producer.")
+    ],
+    epoch: Annotated[
+        int, typer.Argument(min=0, metavar="EPOCH", help="The epoch of the producer.")
+    ],
+    number: Annotated[
+        int, typer.Argument(min=0, metavar="NUMBER", help="The number of the transaction.")
+    ],
 ) -> None:
-    """Show the state of a transaction: open, committed, aborted or unknown."""
+    """Show whether a transaction is open, committed, aborted or unknown."""
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> TransactionState:
@@ -219,4 +271,6 @@ def describe_transaction(
 
 def transaction_state(state: str) -> str:
     """Of a transaction; the log cannot tell what it has forgotten from what never was."""
-    return "not known: it never was, or was forgotten" if state == "forgotten" else state
+    return (
+        "not known: it never existed, or its record has expired" if state == "forgotten" else state
+    )

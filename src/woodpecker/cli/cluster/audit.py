@@ -38,13 +38,18 @@ def add_to(app: typer.Typer) -> None:
 def audit(
     ctx: typer.Context,
     start: Annotated[
-        str, typer.Option("--from", metavar="TIME", help="a time, or so long ago: 1h30m")
+        str,
+        typer.Option(
+            "--from", metavar="TIME", help="Start at this time, or at an age such as 1h30m."
+        ),
     ] = "1d",
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="go on as events come")] = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep waiting for new events.")
+    ] = False,
 ) -> None:
-    """Show the audit trail of the streaming service: refusals, creations, deletions, grants, what operators did.
+    """Print the audit trail of administrative changes and refused requests.
 
-    It begins with the first user.
+    The service starts to record events when the first user is added.
     """
     session: Session = ctx.obj
     moment = moment_of(start)
@@ -111,4 +116,6 @@ async def note(client: Client, what: str) -> None:
         finally:
             await writer.close()
     except WoodpeckerError as error:
-        typer.echo(f"this is done, but the audit trail does not tell of it: {error}", err=True)
+        typer.echo(
+            f"the change was made, but could not be written to the audit trail: {error}", err=True
+        )

@@ -17,7 +17,10 @@ def add_to(app: typer.Typer) -> None:
 
 
 def doctor(ctx: typer.Context) -> None:
-    """Test whether a store can be kept here, how fast it is and which mode fits. Creates no store."""
+    """Check that a store works, measure its latency and recommend a mode.
+
+    The command does not create a store.
+    """
     from woodpecker.cli.cluster.examine import advise, examine, url_of
 
     session: Session = ctx.obj

@@ -49,7 +49,10 @@ async def examine(session: Session) -> Findings:
     else:
         path = Path(settings.path)
         if others_can_read(path):
-            text = "other users of this machine can read all that is in it, with the service's secret: chmod 700"
+            text = (
+                "other users of this machine can read its data, including the cluster's "
+                "secret: run chmod 700 on it"
+            )
             found.add("store", ok=None, detail=text)
         scratch = probe_directory(path, found)
         if scratch is None:
@@ -106,7 +109,7 @@ async def _examine_nodes(session: Session, found: Findings) -> None:
         found.add(address, ok=True, detail=f"node {node.node}{zone}, hello in {took_ms:.1f} ms")
         answers += 1
     await transport.close()
-    found.add("nodes", ok=answers > 0, detail=f"{answers} of those that were named answer")
+    found.add("nodes", ok=answers > 0, detail=f"{answers} of the given nodes respond")
 
 
 async def _examine_store(session: Session, found: Findings) -> None:
@@ -119,7 +122,11 @@ async def _examine_store(session: Session, found: Findings) -> None:
         found.add("store", ok=True, detail=f"a Woodpecker store with {count} logs")
         await _examine_etcd(session, found)
     except NotFound:
-        found.add("store", ok=None, detail="none yet: the first `log create` makes one")
+        found.add(
+            "store",
+            ok=None,
+            detail="none yet; `woodpecker log create` or `woodpecker up` creates one",
+        )
     except WoodpeckerError as error:
         found.add("store", ok=False, detail=f"{error.code}: {error}")
 
@@ -132,9 +139,11 @@ async def _examine_etcd(session: Session, found: Findings) -> None:
     from woodpecker.metadata.etcd_url import lets_anybody_in, open_etcd
 
     if lets_anybody_in(metadata, os.environ):
-        text = "etcd asks for no login: whoever reaches it can change every log and make himself a user"
+        text = (
+            "etcd requires no login, so anyone who can reach it can change every log and add users"
+        )
         found.add(
-            "etcd", ok=None, detail=f"{text}; `woodpecker docs security` says how to close it"
+            "etcd", ok=None, detail=f"{text}; `woodpecker docs security` explains how to secure it"
         )
     etcd = open_etcd(metadata, SystemRuntime(), os.environ)
     try:
@@ -155,17 +164,18 @@ def advise(session: Session, found: Findings) -> str:
     figures = found.figures
     if session.store.startswith(SCHEME):
         return (
-            "Mode quorum fits: an append waits until two of three nodes have synced it. `doctor` on the "
-            "store that the nodes use says more about that."
+            "Mode quorum fits: an append waits until two of three nodes have synced it. "
+            "For details, run `woodpecker doctor` on the store that the nodes use."
         )
     if "sync_p50_ms" in figures and is_local(Path(parse_store_url(url_of(session)).path)):
         return (
-            "Mode file fits: an append waits for one synced write, "
-            f"{figures['sync_p50_ms']:.2f} ms in the middle, {figures['sync_p99_ms']:.2f} ms at p99. "
-            "It survives the process and the machine, not the disk."
+            "Mode file fits: an append waits for one synced write, which takes "
+            f"{figures['sync_p50_ms']:.2f} ms at p50 and {figures['sync_p99_ms']:.2f} ms at "
+            "p99. Entries survive a crash or a power loss, but not the loss of the disk."
         )
-    waits = f"{figures.get('put_p50_ms', 0):.1f} ms in the middle"
+    waits = f"{figures.get('put_p50_ms', 0):.1f} ms at p50"
     return (
-        f"Mode object fits: an append waits for one conditional write, {waits}; many appends share "
-        "one. For lower latency give --buffer a directory on a local disk."
+        f"Mode object fits: an append waits for one conditional write ({waits}), which "
+        "many appends can share. For lower latency, set --buffer to a directory on a "
+        "local disk."
     )

@@ -25,7 +25,9 @@ FLAGS = (
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="LogStore nodes, which hold open segments.")
+    group = Group(
+        help="Run LogStore nodes, which keep the open segments of mode quorum on their disks."
+    )
     group.callback()(_group)
     group.command("serve")(with_settings(FLAGS)(serve))
     app.add_typer(group, name="logstore")
@@ -38,9 +40,12 @@ def _group() -> None:
 def serve(
     ctx: typer.Context,
     flags: dict[str, Any],
-    as_json: Annotated[bool, typer.Option("--json", help="print the ready line as JSON")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the ready line as JSON.")] = False,
 ) -> None:
-    """Run a LogStore node until Ctrl-C or SIGTERM. Prints a line when it is ready; logs to stderr."""
+    """Run a LogStore node until Ctrl-C or SIGTERM.
+
+    The node prints one line when it is ready, and logs to stderr.
+    """
     from woodpecker.cli.common.serving import run_server
     from woodpecker.server.roles.logstore import Service
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NodeName = Annotated[str, typer.Argument(metavar="NODE", help="name of the node")]
+NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The name of the node.")]
 ANSWER_TIMEOUT_MS = 2_000
 LOOK_MS = 500.0
 
@@ -42,7 +42,10 @@ class Role(StrEnum):
 
 RoleOf = Annotated[
     Role | None,
-    typer.Option("--role", help="which node, if two have the name"),
+    typer.Option(
+        "--role",
+        help="The role of the node, if a LogStore node and a streaming node share the name.",
+    ),
 ]
 
 
@@ -79,7 +82,7 @@ class Nodes:
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: the group that has them."""
-    group = Group(help="The nodes of a cluster.")
+    group = Group(help="List, drain and remove nodes, or run a streaming node.")
     group.command("list")(list_nodes)
     group.command("show")(show)
     group.command("drain")(drain)
@@ -92,10 +95,11 @@ def add_to(app: typer.Typer) -> typer.Typer:
 def list_nodes(
     ctx: typer.Context,
     forgotten: Annotated[
-        bool, typer.Option("--all", help="also those that were forgotten")
+        bool,
+        typer.Option("--all", help="Also list the nodes that were removed with `node forget`."),
     ] = False,
 ) -> None:
-    """List the nodes: state, place, load, and whether they answer now."""
+    """List the nodes with their state, address and load, and whether they respond."""
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> list[dict[str, Any]]:
@@ -133,7 +137,7 @@ def _row(facts: dict[str, Any]) -> tuple[object, ...]:
 
 
 def show(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
-    """Show one node, with its own status if it answers."""
+    """Show the details of one node, including the status that it reports."""
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> dict[str, Any]:
@@ -178,11 +182,14 @@ def drain(
     node: NodeName,
     wait: Annotated[
         bool,
-        typer.Option("--wait", help="wait until it is safe to terminate, and show the progress"),
+        typer.Option("--wait", help="Show the progress and wait until the node is safe to stop."),
     ] = False,
     role: RoleOf = None,
 ) -> None:
-    """Drain a node: its segments are sealed, its pchannels move, and it gets nothing new."""
+    """Move all work off a node, so that it can be stopped safely.
+
+    Its segments are sealed, its pchannels move to other nodes, and it gets no new work.
+    """
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> str:
@@ -204,11 +211,11 @@ def drain(
     elif state == NodeState.DRAINED:
         print(f"node {node} is drained: safe to terminate")
     else:
-        print(f"node {node} is {state}; `woodpecker node drain {node} --wait` watches it")
+        print(f"node {node} is {state}; `woodpecker node drain {node} --wait` shows the progress")
 
 
 def cancel_drain(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
-    """Cancel a drain: the node takes part again."""
+    """Cancel a drain, so that the node gets new work again."""
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> str:
@@ -224,7 +231,10 @@ def cancel_drain(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> Non
 
 
 def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
-    """Remove a node that is gone for good from the list. Refused while it runs."""
+    """Remove a node that is permanently gone from the cluster.
+
+    The command fails while the node is running.
+    """
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> None:
@@ -271,8 +281,9 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
     needing = [manifest.name for manifest in manifests if manifest.options.mode is Kind.QUORUM]
     if needing:
         raise InvalidRequest(
-            f"node {node} keeps one of the last {len(others) + 1} journals, and {len(needing)} logs need {COPIES} "
-            f"({needing[0]}, ...): `woodpecker cluster mode object` first"
+            f"node {node} keeps one of the last {len(others) + 1} journals, and "
+            f"{len(needing)} logs need {COPIES} ({needing[0]}, ...): run `woodpecker "
+            "cluster mode object` first"
         )
 
 
@@ -363,7 +374,7 @@ async def _watch_drain(records: NodeRecords, node: str) -> NodeRecord:
             version, changed_ms = seen.version, runtime.monotonic_ms()
         if not record.is_up or runtime.monotonic_ms() - changed_ms > 2 * record.dead_after_ms:
             raise Unavailable(
-                f"node {node} is not running, so it cannot hand over what it holds: start it again"
+                f"node {node} is not running, so it cannot hand over its segments: start it again"
             )
         load = record.load
         line = f"{load.unsealed_segments} segments, {bytes_text(load.unsealed_bytes)} to hand over"

@@ -33,8 +33,8 @@ async def open_ports(
     access = session.access
     if access.has_tls and (address := await _kafka_without_certificates(access, client, answering)):
         text = (
-            f"Kafka's clients at {address} need neither a certificate nor a login, unlike other clients, "
-            "and may read and delete everything."
+            f"Kafka clients at {address} need neither a certificate nor a login, unlike "
+            "other clients, and may read and delete everything."
         )
         command = "woodpecker up --kafka-client-certificates on"
         needs.append(Need(level=PROBLEM, text=text, command=command))

@@ -67,12 +67,15 @@ def probe_directory(path: Path, found: Findings) -> Path | None:
     except OSError as error:
         found.add("directory", ok=False, detail=f"{base} cannot be written: {error.strerror}")
         return None
-    made = "is there" if base == path else f"would be made in {base}"
+    made = "exists" if base == path else f"would be created in {base}"
     found.add("directory", ok=True, detail=f"{path} {made}")
     kind = "local" if is_local(base) else "network or unknown"
     found.add("file system", ok=None, detail=f"{file_system_of(base)} ({kind})")
     if caches_missing_files(base):
-        advice = "files made on other machines may stay hidden for a minute: mount with lookupcache=positive"
+        advice = (
+            "files created on other machines may stay hidden for a minute: mount with "
+            "lookupcache=positive"
+        )
         found.add("NFS", ok=None, detail=advice)
     free = shutil.disk_usage(base).free
     found.figures["free_bytes"] = free
@@ -165,12 +168,12 @@ async def probe_clock(objects: ObjectStore, found: Findings) -> None:
         found.add("clock", ok=None, detail=f"{error.code}: {error}")
         return
     if store_ms is None:
-        found.add("clock", ok=None, detail="the store shows none")
+        found.add("clock", ok=None, detail="the store does not report its time")
         return
     own_ms = (before_ms + runtime.now_us() // 1000) // 2
     found.figures["clock_difference_ms"] = store_ms - own_ms
     is_close = abs(store_ms - own_ms) < CLOCK_LIMIT_MS
-    detail = f"the store's is {store_ms - own_ms:+d} ms from this machine's"
+    detail = f"the store's clock differs by {store_ms - own_ms:+d} ms from this machine's"
     if not is_close:
         detail += ": retention by age waits until they agree"
     found.add("clock", ok=True if is_close else None, detail=detail)

@@ -19,13 +19,16 @@ if TYPE_CHECKING:
 
 MOST_BYTES = 10**18
 Names = Annotated[
-    str, typer.Argument(metavar="CHANNELS", help="a name; with * at the end all that begin so")
+    str, typer.Argument(metavar="CHANNELS", help="A channel name, or a prefix followed by *.")
 ]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Limits that the channels of a prefix share.")
+    group = Group(
+        help="Limit throughput, storage, channels and consumers.\n\nAll channels that match a "
+        "quota's name share its limits."
+    )
     group.command("set")(set_quota)
     group.command("list")(list_quotas)
     group.command("remove")(remove)
@@ -36,15 +39,25 @@ def set_quota(
     ctx: typer.Context,
     names: Names,
     rate: Annotated[
-        str | None, typer.Option(metavar="SIZE/s", help="written in a second: 5MB/s")
+        str | None,
+        typer.Option(
+            metavar="SIZE/s", help="The bytes that may be written per second, such as 5MB/s."
+        ),
     ] = None,
     kept: Annotated[
-        str | None, typer.Option(metavar="SIZE", help="messages that are there: 10GB")
+        str | None, typer.Option(metavar="SIZE", help="The bytes that may be stored, such as 10GB.")
     ] = None,
-    channels: Annotated[int | None, typer.Option(min=1, help="so many channels")] = None,
-    consumers: Annotated[int | None, typer.Option(min=1, help="so many at once")] = None,
+    channels: Annotated[
+        int | None, typer.Option(min=1, help="The maximum number of channels.")
+    ] = None,
+    consumers: Annotated[
+        int | None, typer.Option(min=1, help="The maximum number of concurrent consumers.")
+    ] = None,
 ) -> None:
-    """Set the limits of all channels with such names together; limits that are not given are removed."""
+    """Set the limits that all matching channels share.
+
+    Limits that you do not give are removed from the quota.
+    """
     from woodpecker.streaming.core.access import Quota
 
     quota = Quota(
@@ -79,7 +92,7 @@ def remove(ctx: typer.Context, names: Names) -> None:
 
 
 def list_quotas(ctx: typer.Context) -> None:
-    """List quotas."""
+    """List the quotas and their limits."""
     session: Session = ctx.obj
     quotas = session.with_client(load_rules, reads=True).quotas
     if session.is_json:
@@ -131,7 +144,7 @@ def _change(ctx: typer.Context, names: str, quota: Quota, text: str, hint: str) 
         nonlocal replaced
         replaced = before.quotas.get(names, users.NO_QUOTA)
         if quota == users.NO_QUOTA and names not in before.quotas:
-            raise NotFound(f"there is no quota of {names!r}; {hint}")
+            raise NotFound(f"there is no quota for {names!r}; {hint}")
         return users.with_quota(before, names, quota)
 
     change(ctx, decide, text)

@@ -28,16 +28,21 @@ def secret(
     ctx: typer.Context,
     demand: Annotated[
         bool,
-        typer.Option("--demand", help="from now on refuse who knows neither it nor a user's key"),
+        typer.Option(
+            "--demand",
+            help="From now on, refuse clients that have neither the secret nor a user's key.",
+        ),
     ] = False,
     renew: Annotated[
         bool,
-        typer.Option("--renew", help="make a new one; for 15 seconds the old one counts as well"),
+        typer.Option("--renew", help="Replace the secret. The old one stays valid for 15 seconds."),
     ] = False,
 ) -> None:
-    """Print the secret that the cluster keeps in its store, for clients that cannot read that: WOODPECKER_SECRET_FILE.
+    """Print the cluster's secret, for clients that cannot read the store.
 
-    Who knows it may do everything. Without users and --demand, members let in everybody who reaches them.
+    Save it to a file and name that file in WOODPECKER_SECRET_FILE. The secret grants every
+    permission. Until you add a user or give --demand, the cluster accepts any client that can reach
+    it.
     """
     session: Session = ctx.obj
     found = session.with_client(lambda client: _work(client, demand=demand, renew=renew))
@@ -47,7 +52,7 @@ def secret(
     print(found)
     if demand:
         typer.echo(
-            "channels are open to users and to who knows this secret; Kafka's clients have to be users",
+            "clients now need a user's key or this secret, and Kafka clients must log in as users",
             err=True,
         )
 

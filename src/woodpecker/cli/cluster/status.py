@@ -114,7 +114,7 @@ async def open_segments(client: Client, cluster: Cluster) -> dict[str, Segment]:
 
 
 def status(ctx: typer.Context) -> None:
-    """Show who is there, what an acknowledged message survives, and what needs attention."""
+    """Show the members, the durability of messages, and what needs attention."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> dict[str, Any]:
@@ -244,7 +244,9 @@ def _lines(found: dict[str, Any]) -> list[str]:
     ]
     lines.append(found["promise"])
     if found["unsealed_bytes"]:
-        lines.append(f"Not in the store yet: {bytes_text(found['unsealed_bytes'])}.")
+        lines.append(
+            f"Not yet copied from the journals to the store: {bytes_text(found['unsealed_bytes'])}."
+        )
     if found["archive_bytes"]:
         lines.append(
             f"The archive holds {bytes_text(found['archive_bytes'])}, and "
@@ -275,7 +277,11 @@ def _lines(found: dict[str, Any]) -> list[str]:
 
 def _does(member: dict[str, Any]) -> str:
     if not member["answers"]:
-        return "away: start it again" if member_of(member["name"]) == member["name"] else "away"
+        return (
+            "unreachable: start it again"
+            if member_of(member["name"]) == member["name"]
+            else "unreachable"
+        )
     return "leads" if member["leads"] else "serves"
 
 
@@ -284,12 +290,17 @@ def _does(member: dict[str, Any]) -> str:
 
 def mode(
     ctx: typer.Context,
-    wanted: Annotated[Mode, typer.Argument(metavar="object|quorum")],
-    yes: Annotated[bool, typer.Option("--yes", help="although members share a machine")] = False,
+    wanted: Annotated[
+        Mode, typer.Argument(metavar="object|quorum", help="The mode for new messages.")
+    ],
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Switch to quorum even if two members share a machine.")
+    ] = False,
 ) -> None:
-    """Say where new messages go first: into the bucket, or onto the disks of three members, which is quicker.
+    """Choose whether new messages are first written to the bucket or to members' disks.
 
-    The weaker promise of `quorum` holds until messages are in the bucket, minutes later. Can be repeated.
+    Mode quorum has lower latency. Its messages depend on the disks of three members until they
+    reach the bucket, which takes minutes. It is safe to repeat this command.
     """
     session: Session = ctx.obj
 
@@ -313,14 +324,16 @@ def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
     count = len(cluster.answering)
     if count < JOURNALS:
         raise InvalidRequest(
-            f"mode quorum needs {JOURNALS} journals that answer, there are {count}: give members --dir; with two "
-            "machines stay with object"
+            f"mode quorum needs {JOURNALS} journals that respond, but there are {count}: "
+            "start the members with --dir, or stay with mode object if you have only two "
+            "machines"
         )
     machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
     hosts = [machines.get(name) or name for name in cluster.answering]
     if len(set(hosts)) < len(hosts) and not is_sure:
         raise InvalidRequest(
-            "two journals share a machine: with it both copies of a message would be lost; --yes does it anyway"
+            "two journals share a machine, so losing it could lose both copies of a "
+            "message: give --yes to switch anyway"
         )
 
 

@@ -26,10 +26,17 @@ def add_to(app: typer.Typer) -> None:
 def ui(
     ctx: typer.Context,
     http: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="where a browser finds it; loopback only")
+        str,
+        typer.Option(
+            metavar="HOST:PORT",
+            help="The address to serve the console at. It must be a loopback address.",
+        ),
     ] = HTTP,
 ) -> None:
-    """Show the store in a browser, until Ctrl-C. Channels and members need a service that runs on it."""
+    """Serve the web console for a store until Ctrl-C.
+
+    The pages for channels and members need a service that runs on this store.
+    """
     from woodpecker.errors import InvalidRequest
     from woodpecker.rpc.credentials import parse_address
     from woodpecker.server.console.origin_check import is_loopback
@@ -38,8 +45,8 @@ def ui(
     address = parse_address(http, "--http")
     if not is_loopback(address[0]):
         raise InvalidRequest(
-            f"--http {http} can be reached from other machines, and there is no login: use 127.0.0.1, and come "
-            "from elsewhere by `ssh -L`"
+            f"--http {http} can be reached from other machines, and there is no login: use "
+            "127.0.0.1, and connect from other machines through `ssh -L`"
         )
     run(_serve(session, address))
 

@@ -25,11 +25,15 @@ def upgrade(
         bool,
         typer.Option(
             "--apply-stored-settings",
-            help="also apply the topic settings that were stored but ignored; this may delete messages",
+            help="Also apply the topic settings that were stored but ignored. This may delete "
+            "messages.",
         ),
     ] = False,
 ) -> None:
-    """Let members write what this version knows, once all run it. Older versions can no longer open the store then."""
+    """Raise the feature level of the store, once all members run this version.
+
+    This enables the new features. Afterwards, older versions cannot open the store.
+    """
     session: Session = ctx.obj
     level, inactive = session.with_client(_raise_level)
     lines = [f"the store is at feature level {level}"]

@@ -18,17 +18,19 @@ if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.streaming.core.access import Grant, Rules, User
 
-UserName = Annotated[str, typer.Argument(metavar="USER", help="name of the user")]
-RightName = Annotated[str, typer.Argument(metavar="RIGHT", help="read, write, manage or operate")]
+UserName = Annotated[str, typer.Argument(metavar="USER", help="The name of the user.")]
+RightName = Annotated[
+    str, typer.Argument(metavar="RIGHT", help="The permission: read, write, manage or operate.")
+]
 Names = Annotated[
     list[str] | None,
-    typer.Argument(metavar="CHANNELS...", help="names; with * at the end all that begin so"),
+    typer.Argument(metavar="CHANNELS...", help="Channel names, or prefixes followed by *."),
 ]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Who may use the streaming service, and what they may do there.")
+    group = Group(help="Manage the users of the streaming service and their permissions.")
     group.command("add")(add)
     group.command("list")(list_users)
     group.command("remove")(remove)
@@ -43,29 +45,39 @@ def add(
     name: UserName,
     read: Annotated[
         list[str] | None,
-        typer.Option("--read", metavar="NAMES", help="may consume from these channels; repeatable"),
+        typer.Option(
+            "--read", metavar="NAMES", help="Allow consuming from these channels. Can be repeated."
+        ),
     ] = None,
     write: Annotated[
         list[str] | None,
-        typer.Option("--write", metavar="NAMES", help="may send to these channels; repeatable"),
+        typer.Option(
+            "--write", metavar="NAMES", help="Allow producing to these channels. Can be repeated."
+        ),
     ] = None,
     manage: Annotated[
         list[str] | None,
         typer.Option(
-            "--manage", metavar="NAMES", help="may create and delete these channels; repeatable"
+            "--manage",
+            metavar="NAMES",
+            help="Allow creating and deleting these channels. Can be repeated.",
         ),
     ] = None,
     operate: Annotated[
-        bool, typer.Option("--operate", help="may drain nodes and move pchannels")
+        bool, typer.Option("--operate", help="Allow draining nodes and moving pchannels.")
     ] = False,
     certificate: Annotated[
         str | None,
         typer.Option(
-            metavar="NAME", help="known by this common name in a certificate; no key is made"
+            metavar="NAME",
+            help="Identify the user by this common name in a client certificate, and create no key.",
         ),
     ] = None,
 ) -> None:
-    """Add a user, or a second key for one who is there. The key is shown once."""
+    """Add a user, or add a second key to an existing user.
+
+    The key is printed only once.
+    """
     from woodpecker.streaming.core.users import make_grant
 
     session: Session = ctx.obj
@@ -94,7 +106,8 @@ def add(
     if key:
         print(key)
     _tell(
-        f"user {name}{' and this key' if key else ''} will count everywhere within seconds", rules
+        f"user {name}{' and this key' if key else ''} will be valid on all members within seconds",
+        rules,
     )
 
 
@@ -103,14 +116,14 @@ def _tell(text: str, rules: Rules) -> None:
     typer.echo(text, err=True)
     if len(rules.users) == 1:
         typer.echo(
-            "this is the first user: from now on the streaming service lets in users, and who knows the "
-            "cluster's secret; everybody else is refused",
+            "this is the first user: from now on, the service refuses clients that have "
+            "neither a user's credentials nor the cluster's secret",
             err=True,
         )
 
 
 def list_users(ctx: typer.Context) -> None:
-    """List users, their keys and grants."""
+    """List the users with their keys and permissions."""
     session: Session = ctx.obj
     rules = session.with_client(load_rules, reads=True)
     if session.is_json:
@@ -119,7 +132,9 @@ def list_users(ctx: typer.Context) -> None:
     rows = [
         (
             user.name,
-            ", ".join(f"{key.number} of {time_text(key.created_us // 1000)}" for key in user.keys),
+            ", ".join(
+                f"{key.number} (created {time_text(key.created_us // 1000)})" for key in user.keys
+            ),
             user.certificate,
             ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
         )
@@ -148,10 +163,13 @@ def remove(
     ctx: typer.Context,
     name: UserName,
     key: Annotated[
-        int | None, typer.Option(metavar="N", help="only this key; the user stays")
+        int | None, typer.Option(metavar="N", help="Remove only this key, and keep the user.")
     ] = None,
 ) -> None:
-    """Remove a user, or one of his keys: whoever uses it is cut off within seconds."""
+    """Remove a user or one of their keys.
+
+    Clients that use the removed credentials are disconnected within seconds.
+    """
     from woodpecker.streaming.core import users
 
     def decide(before: Rules) -> Rules:
@@ -164,7 +182,10 @@ def remove(
 
 
 def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
-    """Let a user do something: `grant alice write 'team-a.*'`."""
+    """Give a user a permission.
+
+    For example: woodpecker user grant alice write 'team-a.*'
+    """
     from woodpecker.streaming.core import users
 
     grants = _grants(right, names)
@@ -172,7 +193,10 @@ def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = N
 
 
 def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
-    """Take a grant back, as it was given."""
+    """Take a permission away from a user.
+
+    Name the channels exactly as they were granted.
+    """
     from woodpecker.streaming.core import users
 
     grants = _grants(right, names)
@@ -181,9 +205,10 @@ def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = 
 
 
 def renew_secret(ctx: typer.Context) -> None:
-    """As `cluster secret --renew`: once somebody has lost his rights on the store. Prints no secret.
+    """Replace the cluster's secret without printing it.
 
-    It takes 15 seconds, in which the old one counts as well. The one in --secret-file stays.
+    Run this after you revoke someone's access to the store. It takes 15 seconds, during which the
+    old secret stays valid. A secret that members read from a file does not change.
     """
     session: Session = ctx.obj
     text = "members know one another by a new secret"
@@ -203,7 +228,7 @@ def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
     from woodpecker.streaming.core.users import make_grant
 
     if not names and right != Right.OPERATE:
-        raise InvalidRequest(f"{right}: name the channels; '*' are all of them")
+        raise InvalidRequest(f"{right}: name the channels, or give '*' for all of them")
     return [make_grant(right, each) for each in names or ["*"]]
 
 

@@ -65,7 +65,7 @@ def entry_from_json(line: bytes, number: int) -> Entry:
             raise TypeError("it is not a JSON object")
         unknown = sorted(set(found) - _KEYS)
         if unknown:
-            raise ValueError(f"unknown member {unknown[0]!r}")
+            raise ValueError(f"unknown field {unknown[0]!r}")
         return Entry(
             _payload(found),
             headers=_pairs(found),
@@ -73,9 +73,9 @@ def entry_from_json(line: bytes, number: int) -> Entry:
         )
     except (ValueError, TypeError, Base64Error, InvalidRequest) as error:
         raise InvalidRequest(
-            f"line {number} is no entry as JSON: {error}. Needed is "
-            '{"payload": "text", "headers": [["name", "value"]], "timestamp_us": 1}; '
-            "to keep JSON documents as they are use --format lines"
+            f"line {number} is not a valid entry: {error}. Each line must look like "
+            f'{{"payload": "text", "headers": [["name", "value"]], "timestamp_us": 1}}. To '
+            "keep JSON documents as they are, use --format lines"
         ) from None
 
 

@@ -40,7 +40,8 @@ def warn_if_readable(secret_file: Path, to_close: str) -> None:
     """Warn if others can read this file. ``to_close`` is the quoted path that needs ``chmod``."""
     if others_can_read(secret_file):
         print(
-            f"warning: other users of this machine can read the cluster's secret in {secret_file}, and with it do "
-            f"everything: run `chmod o-rwx {to_close}`, then `woodpecker cluster secret --renew`",
+            "warning: other users of this machine can read the cluster's secret in "
+            f"{secret_file}, which grants every permission: run `chmod o-rwx {to_close}`, "
+            "then `woodpecker cluster secret --renew`",
             file=sys.stderr,
         )

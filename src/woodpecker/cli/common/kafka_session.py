@@ -22,7 +22,7 @@ Brokers = Annotated[
     typer.Option(
         "--kafka",
         metavar="HOST:PORT",
-        help="where Kafka's clients are served (default: what the store has on record)",
+        help="The address of a Kafka port of the service. [default: found in the store]",
     ),
 ]
 
@@ -85,6 +85,6 @@ async def _on_record(session: Session) -> list[tuple[str, int]]:
     found = [address for addresses in members.values() for address in addresses]
     if not found:
         raise Unavailable(
-            f"Kafka's clients are not served on {session.store}: see `woodpecker up --kafka`"
+            f"the service on {session.store} has no Kafka port: see `woodpecker up --kafka`"
         )
     return found

@@ -6,6 +6,6 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-PutPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="dollars for a million PUTs")]
-GetPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="dollars for a million GETs")]
-ListPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="dollars for a million LISTs")]
+PutPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million PUTs.")]
+GetPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million GETs.")]
+ListPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million LISTs.")]

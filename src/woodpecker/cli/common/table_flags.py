@@ -39,34 +39,40 @@ _PANEL = "With --format parquet or arrow"
 Payload = Annotated[
     PayloadAs | None,
     typer.Option(
-        help="json makes a column of each field (default: binary)", rich_help_panel=_PANEL
+        help="The type of the payloads. json makes a column for each field. [default: binary]",
+        rich_help_panel=_PANEL,
     ),
 ]
 Schema = Annotated[
     str | None,
     typer.Option(
         metavar="FIELDS",
-        help="of JSON payloads, such as 'state:string,total:float64' (default: inferred)",
+        help="The schema of JSON payloads, such as 'state:string,total:float64'. [default: "
+        "inferred]",
         rich_help_panel=_PANEL,
     ),
 ]
 Errors = Annotated[
     OnError | None,
     typer.Option(
-        help="null: a payload that does not fit gives nulls and an error column (default: raise)",
+        help="What to do with a payload that does not fit. null writes nulls and an error "
+        "column. [default: raise]",
         rich_help_panel=_PANEL,
     ),
 ]
 UnknownFields = Annotated[
     OnUnknownField | None,
-    typer.Option(help="JSON fields that the schema lacks (default: error)", rich_help_panel=_PANEL),
+    typer.Option(
+        help="What to do with JSON fields that are not in the schema. [default: error]",
+        rich_help_panel=_PANEL,
+    ),
 ]
 InferRows = Annotated[
     int | None,
     typer.Option(
         min=1,
         metavar="N",
-        help="infer the schema from N payloads (default: 10000)",
+        help="Infer the schema from the first N payloads. [default: 10000]",
         rich_help_panel=_PANEL,
     ),
 ]

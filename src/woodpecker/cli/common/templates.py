@@ -37,7 +37,9 @@ def templated(text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable
             parts.append(fields[letter])
         else:
             known = ", ".join(f"%{one}" for one in fields)
-            raise InvalidRequest(f"--template: %{letter} means nothing here; there are {known}, %%")
+            raise InvalidRequest(
+                f"--template: %{letter} is not a placeholder of this command; use {known}, %%"
+            )
     parts.append(text[end:].encode(errors="surrogateescape") + b"\n")
     return lambda one: b"".join(part if isinstance(part, bytes) else part(one) for part in parts)
 

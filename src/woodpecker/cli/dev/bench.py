@@ -24,20 +24,24 @@ from woodpecker.cli.dev.bench_run import (
 from woodpecker.errors import InvalidRequest
 
 app = Group(
-    help="Measure a store beside the limit of its back end, in the same run.",
+    help="Run benchmarks.\n\nEach one measures Woodpecker and, in the same run, the limit "
+    "of the disk or bucket below it.",
 )
 
 Quick: TypeAlias = Annotated[
-    bool, typer.Option("--quick", help="take less than a minute; less exact")
+    bool, typer.Option("--quick", help="Finish in less than a minute, with less exact results.")
 ]
 Pairs: TypeAlias = Annotated[
-    int | None, typer.Option(min=1, help="measurements, each of Woodpecker and of the limit")
+    int | None,
+    typer.Option(min=1, help="How many times to measure Woodpecker and the limit in turn."),
 ]
 EntryRates: TypeAlias = Annotated[
-    list[float] | None, typer.Option(metavar="N", help="entries/s, open loop")
+    list[float] | None,
+    typer.Option(metavar="N", help="Offer this many entries per second (open loop)."),
 ]
 MessageRates: TypeAlias = Annotated[
-    list[float] | None, typer.Option(metavar="N", help="messages/s, open loop")
+    list[float] | None,
+    typer.Option(metavar="N", help="Offer this many messages per second (open loop)."),
 ]
 
 
@@ -45,30 +49,48 @@ MessageRates: TypeAlias = Annotated[
 @measuring
 def append(
     run: Run,
-    size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of an entry")] = None,
-    mode: Annotated[
-        list[str] | None, typer.Option(metavar="many|submit", help="append_many, or submit")
+    size: Annotated[
+        list[int] | None, typer.Option(metavar="BYTES", help="The size of an entry.")
     ] = None,
-    in_flight: Annotated[list[int] | None, typer.Option(metavar="N", help="waiting tasks")] = None,
+    mode: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="many|submit",
+            help="How entries are written: in batches with append_many, or one by one with submit.",
+        ),
+    ] = None,
+    in_flight: Annotated[
+        list[int] | None,
+        typer.Option(metavar="N", help="The number of tasks that append concurrently."),
+    ] = None,
     rate: EntryRates = None,
     pairs: Pairs = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     background: Annotated[
-        bool, typer.Option("--background", help="seal full segments meanwhile")
+        bool, typer.Option("--background", help="Seal full segments during the run.")
     ] = False,
     keep: Annotated[
         int | None,
-        typer.Option(min=1, metavar="BYTES", help="seal, and trim to this size, meanwhile"),
+        typer.Option(
+            min=1,
+            metavar="BYTES",
+            help="Seal segments and trim the log to this size during the run.",
+        ),
     ] = None,
     quick: Quick = False,
 ) -> None:
-    """Throughput and latency of one writer; with --plot also a ladder of loads, unless --rate names them."""
+    """Measure the throughput and latency of one writer.
+
+    With --plot, it also measures a series of increasing loads, or those given with --rate.
+    """
     from woodpecker.bench import append as bench
     from woodpecker.bench.pairs import Plan
 
     for name in mode or ():
         if name not in bench.MODES:
-            raise InvalidRequest(f"--mode {name!r}: one of {', '.join(bench.MODES)}")
+            raise InvalidRequest(f"--mode {name!r}: choose one of {', '.join(bench.MODES)}")
     only = bool(size or mode or in_flight or rate or run.plot)  # what was asked for, nothing else
     sizes = bench.SIZES if run.nodes is None else bench.QUORUM_SIZES
     plan = Plan(pairs=pairs or (3 if quick else 10), seconds=seconds or (0.3 if quick else 0.7))
@@ -89,17 +111,23 @@ def append(
 @measuring
 def read(
     run: Run,
-    size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of an entry")] = None,
-    volume: Annotated[int | None, typer.Option(metavar="BYTES", help="written, then read")] = None,
-    tables: Annotated[bool, typer.Option("--tables", help="only the rows of to_arrow")] = False,
+    size: Annotated[
+        list[int] | None, typer.Option(metavar="BYTES", help="The size of an entry.")
+    ] = None,
+    volume: Annotated[
+        int | None, typer.Option(metavar="BYTES", help="How much data to write and then read.")
+    ] = None,
+    tables: Annotated[bool, typer.Option("--tables", help="Measure only to_arrow.")] = False,
     pairs: Pairs = None,
     quick: Quick = False,
 ) -> None:
-    """Catching up on sealed segments: as batches, payloads, entries and Arrow tables."""
+    """Measure how fast sealed segments are read, in each form that readers get."""
     from woodpecker.bench import read as bench
 
     if run.nodes is not None:
-        raise InvalidRequest("sealed segments of kind quorum lie in the store: leave --nodes out")
+        raise InvalidRequest(
+            "sealed segments are read from the store, also in mode quorum: leave --nodes out"
+        )
     wanted = bench.ReadPlan(
         pairs=pairs or (2 if quick else 7),
         volume_bytes=volume or (64 << 20 if quick else 512 << 20),
@@ -113,10 +141,10 @@ def read(
 @measuring
 def tail(
     run: Run,
-    count: Annotated[int | None, typer.Option(min=1, help="entries")] = None,
+    count: Annotated[int | None, typer.Option(min=1, help="The number of entries.")] = None,
     quick: Quick = False,
 ) -> None:
-    """From the acknowledgement of an entry until a following reader has it."""
+    """Measure how soon an acknowledged entry reaches a reader that follows the log."""
     from woodpecker.bench import tail as bench
 
     wanted = bench.TailPlan(count=count or (500 if quick else 3000))
@@ -127,17 +155,32 @@ def tail(
 @measuring
 def mixed(
     run: Run,
-    writers: Annotated[int, typer.Option(min=1, help="each with a log of its own")] = 4,
-    tails: Annotated[int, typer.Option(min=0, help="readers that follow each log")] = 1,
-    catch_ups: Annotated[int, typer.Option(min=0, help="readers of what is old")] = 1,
-    rate: Annotated[float, typer.Option(min=1, help="entries/s together, open loop")] = 2000,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="of an entry")] = 1024,
-    volume: Annotated[int | None, typer.Option(metavar="BYTES", help="to catch up on")] = None,
-    pairs: Annotated[int | None, typer.Option(min=1, help="slices")] = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    writers: Annotated[
+        int, typer.Option(min=1, help="The number of writers, each with its own log.")
+    ] = 4,
+    tails: Annotated[
+        int, typer.Option(min=0, help="The number of readers that follow each log.")
+    ] = 1,
+    catch_ups: Annotated[
+        int, typer.Option(min=0, help="The number of readers that read a backlog.")
+    ] = 1,
+    rate: Annotated[
+        float,
+        typer.Option(
+            min=1, help="The entries per second that all writers offer together (open loop)."
+        ),
+    ] = 2000,
+    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
+    volume: Annotated[
+        int | None, typer.Option(metavar="BYTES", help="The size of the backlog.")
+    ] = None,
+    pairs: Annotated[int | None, typer.Option(min=1, help="The number of measurements.")] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Writers, readers that follow and readers that catch up, all at once."""
+    """Measure writers, following readers and backlog readers at the same time."""
     from woodpecker.bench import mixed as bench
     from woodpecker.bench.pairs import Plan
 
@@ -157,13 +200,22 @@ def mixed(
 @measuring
 def open_(
     run: Run,
-    volume: Annotated[int | None, typer.Option(metavar="BYTES", help="left un-sealed")] = None,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="of an entry")] = 16_384,
-    flush_every: Annotated[int, typer.Option(help="entries to a block; 0: large blocks")] = 0,
-    repeats: Annotated[int | None, typer.Option(min=1, help="writers to kill")] = None,
+    volume: Annotated[
+        int | None,
+        typer.Option(
+            metavar="BYTES", help="How much unsealed data the killed writer leaves behind."
+        ),
+    ] = None,
+    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 16_384,
+    flush_every: Annotated[
+        int, typer.Option(help="The number of entries per block. 0 writes large blocks.")
+    ] = 0,
+    repeats: Annotated[
+        int | None, typer.Option(min=1, help="The number of writers to kill.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Taking over from a writer that was killed."""
+    """Measure how long it takes to take a log over from a killed writer."""
     from woodpecker.bench import reopen as bench
 
     wanted = bench.OpenPlan(
@@ -179,11 +231,13 @@ def open_(
 @measuring
 def many_logs(
     run: Run,
-    count: Annotated[int | None, typer.Option(min=1, help="logs")] = None,
-    idle: Annotated[float | None, typer.Option(min=0.01, help="seconds to watch them idle")] = None,
+    count: Annotated[int | None, typer.Option(min=1, help="The number of logs.")] = None,
+    idle: Annotated[
+        float | None, typer.Option(min=0.01, help="How many seconds to measure the idle logs.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Thousands of logs in one store, each with a writer: idle, and with one entry a second."""
+    """Measure thousands of open logs, both idle and with one entry per second each."""
     from woodpecker.bench import many_logs as bench
 
     count = count or (200 if quick else 10_000)
@@ -196,26 +250,43 @@ def many_logs(
 def peers(
     run: Run,
     peer: Annotated[
-        list[str] | None, typer.Option(metavar="nats|redis|...", help="default: all there are")
+        list[str] | None,
+        typer.Option(
+            metavar="nats|redis|...",
+            help="The system to compare with. Can be repeated. [default: all that are installed]",
+        ),
     ] = None,
     kafka: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT", help="a broker; default: start one")
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="Use this Kafka broker. [default: start one]"),
     ] = None,
-    pulsar: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="a broker")] = None,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="of an entry")] = 1024,
-    in_flight: Annotated[list[int] | None, typer.Option(metavar="N", help="waiting tasks")] = None,
+    pulsar: Annotated[
+        str | None, typer.Option(metavar="HOST:PORT", help="Use this Pulsar broker.")
+    ] = None,
+    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
+    in_flight: Annotated[
+        list[int] | None,
+        typer.Option(metavar="N", help="The number of tasks that append concurrently."),
+    ] = None,
     rate: EntryRates = None,
-    pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    pairs: Annotated[
+        int | None, typer.Option(min=1, help="The number of measurements of each system.")
+    ] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Ours and other logs in turn: same payloads, same disk; what an acknowledgement means is printed."""
+    """Compare Woodpecker with other log systems on the same payloads and disk.
+
+    The report also says what an acknowledgement guarantees in each system.
+    """
     from woodpecker.bench.pairs import Plan
     from woodpecker.bench.peers import run as bench
 
     for name in peer or ():
         if name not in bench.PEERS:
-            raise InvalidRequest(f"--peer {name!r}: one of {', '.join(bench.PEERS)}")
+            raise InvalidRequest(f"--peer {name!r}: choose one of {', '.join(bench.PEERS)}")
     wanted = bench.PeersPlan(
         plan=Plan(pairs=pairs or (3 if quick else 7), seconds=seconds or (0.3 if quick else 0.7)),
         peers=peer or tuple(bench.PEERS),
@@ -230,7 +301,10 @@ def peers(
 
 
 Transactions = Annotated[
-    bool, typer.Option("--transactions", help="measure commits instead, also on a distant bucket")
+    bool,
+    typer.Option(
+        "--transactions", help="Measure transaction commits instead, including on a distant bucket."
+    ),
 ]
 
 
@@ -238,29 +312,47 @@ Transactions = Annotated[
 @measuring
 def kafka(
     run: Run,
-    size: Annotated[list[int] | None, typer.Option(metavar="BYTES", help="of a message")] = None,
+    size: Annotated[
+        list[int] | None, typer.Option(metavar="BYTES", help="The size of a message.")
+    ] = None,
     rate: MessageRates = None,
     partitions: Annotated[
         list[int] | None,
-        typer.Option(min=1, metavar="N", help="send keyed messages to a consumer group instead"),
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="Send keyed messages through this many partitions to a consumer group instead.",
+        ),
     ] = None,
     client: Annotated[
         list[str] | None,
-        typer.Option(metavar="librdkafka|java", help="for the keyed load; default: both"),
+        typer.Option(
+            metavar="librdkafka|java", help="The client library for the keyed load. [default: both]"
+        ),
     ] = None,
     bootstrap: Annotated[
         str | None,
         typer.Option(
-            metavar="HOST:PORT", help="put the keyed load on this server; its topics stay there"
+            metavar="HOST:PORT",
+            help="Run the keyed load against this server. Its topics are not deleted afterwards.",
         ),
     ] = None,
-    peer: Annotated[bool, typer.Option(help="also put the keyed load on a real Kafka")] = True,
+    peer: Annotated[
+        bool, typer.Option(help="Also run the keyed load against Apache Kafka.")
+    ] = True,
     transactions: Transactions = False,
-    pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    pairs: Annotated[
+        int | None, typer.Option(min=1, help="The number of measurements of each system.")
+    ] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Kafka's clients on `woodpecker up` and on a real Kafka in turn. Needs java and mvn."""
+    """Compare Woodpecker with Apache Kafka, using Kafka's clients.
+
+    This needs java and mvn.
+    """
     from woodpecker.bench import kafka as bench
     from woodpecker.bench import transactions as commits
     from woodpecker.bench.keyed import run as keyed
@@ -303,18 +395,25 @@ def kafka(
 def stream(
     run: Run,
     rate: MessageRates = None,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="of a message")] = 1024,
+    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of a message.")] = 1024,
     nats: Annotated[
-        bool, typer.Option(help="also measure NATS JetStream, if it is installed")
+        bool, typer.Option(help="Also measure NATS JetStream, if it is installed.")
     ] = True,
     channels: Annotated[
-        int, typer.Option(min=0, help="at the end, create this many channels, on 16 pchannels")
+        int, typer.Option(min=0, help="At the end, create this many channels on 16 pchannels.")
     ] = 0,
-    pairs: Annotated[int | None, typer.Option(min=1, help="slices of each")] = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    pairs: Annotated[
+        int | None, typer.Option(min=1, help="The number of measurements of each system.")
+    ] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """Channels: from producer to consumer, beside the log beneath and NATS; slow consumers; signals."""
+    """Measure channels from producer to consumer, compared with a plain log and NATS.
+
+    It also measures slow consumers and tick signals.
+    """
     from woodpecker.bench import stream as bench
     from woodpecker.bench.pairs import Plan
 
@@ -333,11 +432,15 @@ def stream(
 @measuring
 def console(
     run: Run,
-    people: Annotated[int, typer.Option(min=1, help="who have the overview open")] = 10,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of each part")] = None,
+    people: Annotated[
+        int, typer.Option(min=1, help="The number of people who have the overview open.")
+    ] = 10,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of each part, in seconds.")
+    ] = None,
     quick: Quick = False,
 ) -> None:
-    """What the console costs a service when nobody looks, and when ten people do."""
+    """Measure the load that the console puts on a service, with and without viewers."""
     from woodpecker.bench import console as bench
 
     wanted = bench.ConsolePlan(people=people, seconds=seconds or (2.0 if quick else 15.0))
@@ -349,16 +452,21 @@ def console(
 def targets(
     run: Run,
     pairs: Pairs = None,
-    seconds: Annotated[float | None, typer.Option(min=0.01, help="of one slice")] = None,
+    seconds: Annotated[
+        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+    ] = None,
     only: Annotated[
-        list[str] | None, typer.Option(metavar="PART", help="measure only this part of the table")
+        list[str] | None,
+        typer.Option(metavar="PART", help="Measure only this part of the table. Can be repeated."),
     ] = None,
     megabytes: Annotated[
-        int | None, typer.Option(min=16, help="of the backlog on a real server, for catch_up")
+        int | None, typer.Option(min=16, help="The size of the backlog for the part catch_up.")
     ] = None,
-    quick: Annotated[bool, typer.Option("--quick", help="take less time; less exact")] = False,
+    quick: Annotated[
+        bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
+    ] = False,
 ) -> None:
-    """Measure the table of docs/performance.md: each target beside its limit or a peer."""
+    """Measure the table of targets in docs/performance.md."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
@@ -370,9 +478,13 @@ def targets(
 @app.command("profile")
 @measuring
 def profile(
-    run: Run, seconds: Annotated[int, typer.Option(min=1, help="of each load")] = 5
+    run: Run,
+    seconds: Annotated[int, typer.Option(min=1, help="The duration of each load, in seconds.")] = 5,
 ) -> None:
-    """Show where clients and servers spend CPU time on small requests. Needs py-spy."""
+    """Show where clients and servers spend CPU time on small requests.
+
+    This needs py-spy.
+    """
     from woodpecker.bench import profile as bench
 
     measure(run, lambda target, say: bench.run(target, seconds, say))
@@ -380,16 +492,26 @@ def profile(
 
 @app.command("model")
 def model(
-    put_ms: Annotated[float, typer.Option(min=1, max=10_000, help="median latency of a PUT")] = 100,
+    put_ms: Annotated[
+        float, typer.Option(min=1, max=10_000, help="The median latency of a PUT.")
+    ] = 100,
     link: Annotated[
-        float | None, typer.Option(min=1, metavar="MB/S", help="bandwidth; default: no limit")
+        float | None,
+        typer.Option(
+            min=1, metavar="MB/S", help="The bandwidth to the bucket. [default: no limit]"
+        ),
     ] = None,
     size: Annotated[
-        int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="of an entry")
+        int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="The size of an entry.")
     ] = 16_384,
-    seconds: Annotated[float, typer.Option(min=0.1, max=600, help="of virtual time")] = 20,
+    seconds: Annotated[
+        float, typer.Option(min=0.1, max=600, help="The duration in virtual time, in seconds.")
+    ] = 20,
 ) -> None:
-    """Write, seal, take over and read a log on the model of a distant bucket. CPU time does not count."""
+    """Write, seal, take over and read a log on a simulated distant bucket.
+
+    The simulation runs on virtual time, so CPU time does not affect the results.
+    """
     from woodpecker.bench.distant.distance import Distance
     from woodpecker.bench.distant.flood import life_of_a_log
     from woodpecker.bench.distant.model import run_model
@@ -408,14 +530,20 @@ def model(
 def guard(
     ctx: typer.Context,
     baseline: Annotated[
-        Path, typer.Option(metavar="FILE", help="ratios of an earlier run, made with --update")
+        Path, typer.Option(metavar="FILE", help="The results of an earlier run with --update.")
     ],
     store: Annotated[
-        str | None, typer.Option(metavar="DIR", help="where; default: a scratch directory")
+        str | None,
+        typer.Option(
+            metavar="DIR", help="The directory to run in. [default: a temporary directory]"
+        ),
     ] = None,
-    update: Annotated[bool, typer.Option("--update", help="write a new baseline")] = False,
+    update: Annotated[bool, typer.Option("--update", help="Write a new baseline.")] = False,
 ) -> None:
-    """Has something become much slower? Ratios beside a baseline; exit code 1: one has fallen below half."""
+    """Compare performance with a baseline, to detect large regressions.
+
+    The exit code is 1 if a result has fallen below half of its baseline.
+    """
     from woodpecker.bench import guard as bench
     from woodpecker.bench.report import Report, from_json, to_json
     from woodpecker.host.machine import interpreter_build, load_average
@@ -440,7 +568,10 @@ def guard(
         scores = asyncio.run(bench.run(base, was, say))
     missing = was.keys() - scores.keys()
     if missing:
-        raise InvalidRequest(f"no longer measured: {', '.join(sorted(missing))}; --update")
+        raise InvalidRequest(
+            "these results of the baseline are no longer measured: "
+            f"{', '.join(sorted(missing))}; run with --update"
+        )
     verdicts = bench.judged(was, scores)
     print("\n".join(map(str, verdicts)))
     if any(verdict.is_collapse for verdict in verdicts):

@@ -37,12 +37,16 @@ class Run:
 
     ctx: typer.Context
     store: Annotated[
-        str | None, typer.Option("--store", metavar="URL", help="where; default: the store in use")
+        str | None,
+        typer.Option(
+            "--store", metavar="URL", help="The store to measure. [default: the configured store]"
+        ),
     ] = None
     server: Annotated[
         str | None,
         typer.Option(
-            metavar="seaweed|localbucket", help="start this object store for the run instead"
+            metavar="seaweed|localbucket",
+            help="Start this object store for the run, and measure it instead.",
         ),
     ] = None
     put_ms: Annotated[
@@ -52,25 +56,35 @@ class Run:
             min=0,
             max=10_000,
             metavar="MS",
-            help="make the bucket distant: PUTs take this long (median), GETs 25 ms",
+            help="Delay the bucket, so that PUTs take this long (median) and GETs take 25 ms.",
         ),
     ] = None
     nodes: Annotated[
         int | None,
-        typer.Option("--nodes", min=2, metavar="N", help="start N LogStore nodes; kind quorum"),
+        typer.Option(
+            "--nodes", min=2, metavar="N", help="Start N LogStore nodes and measure mode quorum."
+        ),
     ] = None
-    uvloop: Annotated[bool, typer.Option("--uvloop", help="run on uvloop (extra: fast)")] = False
+    uvloop: Annotated[
+        bool, typer.Option("--uvloop", help="Run on uvloop, which the extra `fast` installs.")
+    ] = False
     json: Annotated[
         Path | None,
-        typer.Option("--json", metavar="FILE", help="write one JSON document, -: instead of text"),
+        typer.Option(
+            "--json",
+            metavar="FILE",
+            help="Also write the results to this file as JSON. With -, print JSON instead of text.",
+        ),
     ] = None
     compare: Annotated[
         Path | None,
-        typer.Option("--compare", metavar="OLD.json", help="an earlier run, to compare with"),
+        typer.Option(
+            "--compare", metavar="OLD.json", help="Compare with the JSON results of an earlier run."
+        ),
     ] = None
     plot: Annotated[
         Path | None,
-        typer.Option("--plot", metavar="FILE.svg", help="draw latency against load"),
+        typer.Option("--plot", metavar="FILE.svg", help="Plot latency against load."),
     ] = None
     put_price: PutPrice = PRICES.puts
     get_price: GetPrice = PRICES.gets

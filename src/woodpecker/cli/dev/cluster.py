@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="A cluster on this machine, for trying things out.")
+    group = Group(help="Run a trial cluster on this machine.")
     group.callback()(_group)
     group.command("cluster")(cluster)
     app.add_typer(group, name="dev")
@@ -36,16 +36,21 @@ def cluster(
         typer.Option(
             "--dir",
             metavar="DIR",
-            help="data and logs; the same directory continues the same cluster",
+            help="The directory for data and logs. Using it again restarts the same cluster.",
         ),
     ],
     nodes: Annotated[
-        int | None, typer.Option(min=2, max=16, metavar="N", help="LogStore nodes (default: 3)")
+        int | None,
+        typer.Option(min=2, max=16, metavar="N", help="The number of LogStore nodes. [default: 3]"),
     ] = None,
     streaming: Annotated[
         int | None,
         typer.Option(
-            min=1, max=16, metavar="N", help="streaming nodes, and two coordinators (default: none)"
+            min=1,
+            max=16,
+            metavar="N",
+            help="The number of streaming nodes. Two coordinators are started with them. "
+            "[default: none]",
         ),
     ] = None,
     port: Annotated[
@@ -54,22 +59,30 @@ def cluster(
             min=1024,
             max=60_000,
             metavar="P",
-            help="nodes listen on P, P+1, ..., streaming nodes on P+20, ..., coordinators on P+40, ..., "
-            "their HTTP 100 above (default: any that are free)",
+            help="The first port. LogStore nodes listen from P, streaming nodes from P+20 and "
+            "coordinators from P+40. Each HTTP port is 100 higher. [default: free ports]",
         ),
     ] = None,
     etcd: Annotated[
-        bool, typer.Option("--etcd", help="metadata in an etcd, not in a file of DIR")
+        bool, typer.Option("--etcd", help="Keep metadata in etcd instead of a file in DIR.")
     ] = False,
     s3: Annotated[
-        bool, typer.Option("--s3", help="sealed segments in a SeaweedFS, not in a directory of DIR")
+        bool,
+        typer.Option(
+            "--s3", help="Keep sealed segments in SeaweedFS instead of a directory in DIR."
+        ),
     ] = False,
-    zones: Annotated[bool, typer.Option("--zones", help="spread the nodes over 3 zones")] = False,
+    zones: Annotated[
+        bool, typer.Option("--zones", help="Spread the nodes over three zones.")
+    ] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="print one JSON document when all are ready")
+        bool, typer.Option("--json", help="Print one JSON document when all processes are ready.")
     ] = False,
 ) -> None:
-    """Run a cluster until Ctrl-C or SIGTERM. A process that you kill stays down."""
+    """Run a cluster of local processes until Ctrl-C or SIGTERM.
+
+    A process that you kill is not restarted.
+    """
     import asyncio
 
     from woodpecker.cli.dev import layout as dev_layout
@@ -155,7 +168,7 @@ def _say_ready(directory: Path, layout: Layout, started: list[Child], *, as_json
                 for child in started
             ],
         )  # fmt: skip
-        print(f"\nready: {layout.url}   logs: {directory / 'logs'}   Ctrl-C ends all of it")
+        print(f"\nready: {layout.url}   logs: {directory / 'logs'}   Ctrl-C stops the cluster")
     sys.stdout.flush()
 
 

@@ -247,8 +247,8 @@ def _check_ports(directory: Path, layout: Layout) -> None:
     for port, name in layout.ports.items():
         if not _is_free(port):
             raise Unavailable(
-                f"port {port} of {name} is taken: does a process of the cluster in {directory} still "
-                "run? End it, or whatever else listens there"
+                f"port {port} of {name} is taken: stop the process that listens there, which "
+                f"may be left over from the cluster in {directory}"
             )
 
 
@@ -269,7 +269,7 @@ def held(directory: Path) -> Iterator[None]:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             raise Unavailable(
-                f"a development cluster runs in {directory} already: end it, or name another --dir"
+                f"a development cluster runs in {directory} already: stop it, or name another --dir"
             ) from None
         yield
     finally:

@@ -80,13 +80,13 @@ class Child:
                     await self._answer("PUT", self.program.made_url)
                 await self._answer("GET", self.program.ready_url)
         except TimeoutError:
-            raise Unavailable(self._failed("does not get ready")) from None
+            raise Unavailable(self._failed("did not become ready")) from None
 
     async def _answer(self, method: str, url: str) -> None:
         runtime = SystemRuntime()
         while not await asyncio.to_thread(_answers, method, url):
             if not self.is_running:
-                raise Unavailable(self._failed("ended at once"))
+                raise Unavailable(self._failed("exited immediately"))
             await runtime.sleep_ms(POLL_MS)
 
     def signal(self, number: int) -> None:

@@ -21,7 +21,12 @@ if TYPE_CHECKING:
 
 Texts = Annotated[
     list[str] | None,
-    typer.Option("--entry", "-e", metavar="TEXT", help="append this instead; repeatable"),
+    typer.Option(
+        "--entry",
+        "-e",
+        metavar="TEXT",
+        help="Append this text instead of reading a file. Can be repeated.",
+    ),
 ]
 
 
@@ -33,12 +38,16 @@ def add_to(app: typer.Typer) -> None:
 def append(
     ctx: typer.Context,
     name: Name,
-    file: Annotated[str | None, typer.Argument(metavar="[FILE]", help="default: stdin")] = None,
+    file: Annotated[
+        str | None, typer.Argument(metavar="[FILE]", help="The file to read. [default: stdin]")
+    ] = None,
     entry: Texts = None,
     form: Annotated[
         Format,
         typer.Option(
-            "--format", help="lines: an entry per line; jsonl: as `read` prints it; raw: pieces"
+            "--format",
+            help="How to split the input: an entry per line, JSON lines as `read` prints them, "
+            "or raw pieces of --entry-bytes.",
         ),
     ] = Format.LINES,
     entry_bytes: Annotated[
@@ -46,25 +55,30 @@ def append(
         typer.Option(
             parser=amount("_bytes", 1, 64 << 20),
             metavar="SIZE",
-            help="size of an entry with --format raw",
+            help="The size of each entry with --format raw.",
         ),
     ] = 1 << 20,
     producer: Annotated[
         str | None,
         typer.Option(
             metavar="ID",
-            help="id of this input, to append it exactly once: the same command, run again, continues "
-            "where it stopped",
+            help="An id for this input, so that it is appended exactly once. Running the same "
+            "command again resumes where it stopped.",
         ),
     ] = None,
     if_idle: Annotated[
         bool,
         typer.Option(
-            "--if-idle", help="refuse if a program has the log open, instead of fencing it"
+            "--if-idle",
+            help="Fail if another program has the log open, instead of fencing that program.",
         ),
     ] = False,
 ) -> None:
-    """Append FILE, stdin or --entry to a log and print the first and last seq. Fences any other writer."""
+    """Append the lines of a file or of stdin to a log.
+
+    The command takes the log over, which fences any other writer. It prints the first and the last
+    seq (sequence number) once all entries are durable.
+    """
     from woodpecker.cli.log.appender import Request, append_input
 
     session: Session = ctx.obj
@@ -93,8 +107,8 @@ def _print(session: Session, name: str, done: Appended) -> None:
     else:
         print(f"nothing to append to {name}; its next seq is {done.next_seq}")
     if done.fenced and not session.is_json:
-        print(
-            f"{name} was open: the program that writes it, if it lives, is fenced", file=sys.stderr
-        )
+        print(f"{name} was open, so its previous writer has been fenced", file=sys.stderr)
     if done.skipped_batches and not session.is_json:
-        print(f"{done.skipped_batches} batches were there already", file=sys.stderr)
+        print(
+            f"skipped {done.skipped_batches} batches that were already in the log", file=sys.stderr
+        )

@@ -102,7 +102,7 @@ class Appender:
         if len(seqs) != len(entries):
             raise Conflict(
                 f"batch {sequence} of this producer has {len(seqs)} entries in the log and "
-                f"{len(entries)} here: this is not the same input; use another producer id"
+                f"{len(entries)} here, so this is not the same input: use another producer id"
             )
         return seqs
 
@@ -155,8 +155,8 @@ async def append_input(client: Client, request: Request) -> Appended:
         is_open = await log.is_open()
         if is_open and request.only_if_idle:
             raise Conflict(
-                f"log {request.name!r} is open: a program writes it, or died while it did; "
-                "nothing was appended; leave out --if-idle to take the log over"
+                f"log {request.name!r} is open, so nothing was appended. Its writer is still "
+                "running or has crashed; leave out --if-idle to take the log over"
             )
         writer = await stack.enter_async_context(await log.open_writer(producer=request.producer))
         timestamps = None

@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from woodpecker.client.cursor import Cursor
     from woodpecker.client.log import Log
 
-CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="name of the cursor")]
+CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the cursor.")]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Durable positions of readers in a log.")
+    group = Group(help="Manage the saved positions of a log's readers.")
     group.command("list")(list_cursors)
     group.command("show")(show)
     group.command("commit")(commit)
@@ -32,7 +32,7 @@ def add_to(app: typer.Typer) -> None:
 
 
 def list_cursors(ctx: typer.Context, name: Name) -> None:
-    """List the cursors of a log, with their lag behind the tail."""
+    """List the cursors of a log with their lag."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
@@ -46,7 +46,7 @@ def list_cursors(ctx: typer.Context, name: Name) -> None:
 
 
 def show(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
-    """Show one cursor."""
+    """Show the position and the lag of one cursor."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -61,10 +61,18 @@ def commit(
     name: Name,
     cursor: CursorName,
     position: Annotated[
-        str, typer.Argument(metavar="POSITION", help="seq, earliest, latest, -n, time, 1h (ago)")
+        str,
+        typer.Argument(
+            metavar="POSITION",
+            help="A seq, earliest, latest, -N (N entries before the end), a time, or an age "
+            "such as 1h.",
+        ),
     ],
 ) -> None:
-    """Set a cursor: all entries below POSITION are done. Creates it if needed."""
+    """Move a cursor to a position, and create it if it does not exist.
+
+    All entries before POSITION count as processed.
+    """
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -85,7 +93,7 @@ def commit(
             return
         _print(session, opened, await log.tail())
         if is_new:
-            warn(f"cursor {cursor} is new; `woodpecker cursor list {name}` shows the others")
+            warn(f"created cursor {cursor}; `woodpecker cursor list {name}` shows all cursors")
 
     session.with_client(work)
 
@@ -98,7 +106,7 @@ def delete(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
         await _check_free(client, name)
         await (await _find(client, await client.open_log(name), cursor)).delete()
         session.report(
-            {"cursor": cursor, "deleted": True}, f"cursor {cursor} of log {name} is deleted"
+            {"cursor": cursor, "deleted": True}, f"deleted cursor {cursor} of log {name}"
         )
 
     session.with_client(work)

@@ -44,12 +44,14 @@ ONLY_IN_MODE = {"max_cost_per_month": Kind.OBJECT} | dict.fromkeys(
 )
 
 Name = Annotated[
-    str, typer.Argument(metavar="NAME", help="name of the log", autocompletion=log_names)
+    str, typer.Argument(metavar="NAME", help="The name of the log.", autocompletion=log_names)
 ]
 Attributes = Annotated[
     list[str] | None,
     typer.Option(
-        "--attribute", metavar="KEY=TEXT", help="your own text, kept with the log; repeatable"
+        "--attribute",
+        metavar="KEY=TEXT",
+        help="Store your own key and value with the log. Can be repeated.",
     ),
 ]
 
@@ -68,7 +70,9 @@ def create(
     ctx: typer.Context,
     name: Name,
     options: dict[str, Any],
-    exist_ok: Annotated[bool, typer.Option("--exist-ok", help="no error if it exists")] = False,
+    exist_ok: Annotated[
+        bool, typer.Option("--exist-ok", help="Succeed if the log already exists.")
+    ] = False,
     attribute: Attributes = None,
 ) -> None:
     """Create a log."""
@@ -86,7 +90,7 @@ def create(
             _warn_of_other_modes(options, found.options)
         session.report(
             {"name": log.name, "log_id": log.log_id},
-            f"log {log.name} is there, in {client.environment.url}",
+            f"log {log.name} is ready in {client.environment.url}",
         )
 
     session.with_client(work, creates=True)
@@ -104,12 +108,14 @@ def _warn_of_other_modes(given: Iterable[str], options: Options) -> None:
 
 def list_logs(
     ctx: typer.Context,
-    prefix: Annotated[str, typer.Option(metavar="TEXT", help="only names with this prefix")] = "",
+    prefix: Annotated[
+        str, typer.Option(metavar="TEXT", help="List only names that start with this prefix.")
+    ] = "",
     sizes: Annotated[
-        bool, typer.Option("--sizes", help="with entries, size and rate; looks into each log")
+        bool, typer.Option("--sizes", help="Also show entries, size and rate. This reads each log.")
     ] = False,
 ) -> None:
-    """List the logs of the store, by name."""
+    """List the logs in the store."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -196,7 +202,7 @@ async def _services(client: Client, names: Iterable[str]) -> dict[str, str]:
 
 
 def describe(ctx: typer.Context, name: Name) -> None:
-    """Show state, segments, cursors and options of a log."""
+    """Show the state, segments, cursors and options of a log."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> Description:
@@ -265,11 +271,14 @@ def alter(
     name: Name,
     options: dict[str, Any],
     storage: Annotated[
-        str | None, typer.Option(metavar="URL", help="URL where the next segments are stored")
+        str | None, typer.Option(metavar="URL", help="Store future segments at this URL.")
     ] = None,
     attribute: Attributes = None,
 ) -> None:
-    """Change the options of a log, from its next segment on. --attribute replaces all attributes."""
+    """Change the options of a log.
+
+    The changes take effect with the next segment. --attribute replaces all attributes.
+    """
     session: Session = ctx.obj
     if not options and storage is None and attribute is None:
         raise InvalidRequest("nothing to change: give an option, --storage or --attribute")
@@ -285,13 +294,16 @@ def alter(
         if session.is_json:
             print_json((await log.describe()).options)
         else:
-            print(f"log {name} is altered, from its next segment on")
+            print(f"changed log {name}; the change takes effect with its next segment")
 
     session.with_log(name, work)
 
 
 def end(ctx: typer.Context, name: Name) -> None:
-    """End a log for good: it takes no more entries, and followers finish."""
+    """End a log permanently, so that it accepts no more entries.
+
+    Readers that follow the log finish when they reach its end.
+    """
     session: Session = ctx.obj
 
     async def work(log: Log) -> int:
@@ -300,7 +312,7 @@ def end(ctx: typer.Context, name: Name) -> None:
     next_seq = session.with_log(name, work)
     session.report(
         {"name": name, "next_seq": next_seq},
-        f"log {name} has ended with {next_seq} as its next seq",
+        f"log {name} has ended before seq {next_seq}",
     )
 
 
@@ -310,10 +322,11 @@ def delete(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="although its last writer cannot be fenced, or a service uses the log"
+            "--force",
+            help="Delete the log even if its writer cannot be fenced or a service uses it.",
         ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
     """Delete a log and its data."""
     session: Session = ctx.obj
@@ -324,4 +337,4 @@ def delete(
         await client.delete_log(name, force=force)
 
     session.with_client(work)
-    session.report({"name": name, "deleted": True}, f"log {name} is deleted")
+    session.report({"name": name, "deleted": True}, f"deleted log {name}")

@@ -31,15 +31,21 @@ def trim(
         str,
         typer.Option(
             metavar="SEQ",
-            help="first seq to keep; or latest, -n, time, 30d (ago), cursor:NAME",
+            help="The first entry to keep: a seq, latest, -N, a time, an age such as 30d, or "
+            "cursor:NAME.",
         ),
     ],
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="show what would be dropped, and drop nothing")
+        bool, typer.Option("--dry-run", help="Show what would be removed, and change nothing.")
     ] = False,
-    hold: Annotated[bool, typer.Option("--hold", help="stop at the lowest cursor")] = False,
+    hold: Annotated[
+        bool, typer.Option("--hold", help="Keep the entries that a cursor has not passed yet.")
+    ] = False,
 ) -> None:
-    """Drop old entries. Segments that hold nothing else are deleted at once."""
+    """Remove the oldest entries of a log.
+
+    Segments that hold only removed entries are deleted immediately.
+    """
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -57,19 +63,23 @@ def trim(
         verb = "would begin" if dry_run else "begins"
         print(f"log {name} {verb} at seq {report.trim_point}")
         print(
-            f"{counted(report.entries, 'entry')}; whole segments: {report.segments}, {bytes_text(report.bytes)}"
+            f"{'would remove' if dry_run else 'removed'} {counted(report.entries, 'entry')} "
+            f"and {counted(report.segments, 'whole segment')} ({bytes_text(report.bytes)})"
         )
         if report.held_by:
-            print(f"held by cursor {report.held_by}")
+            print(f"cursor {report.held_by} holds back the rest")
 
     session.with_client(work, reads=dry_run)
 
 
 def collect(
     ctx: typer.Context,
-    name: Annotated[str | None, typer.Argument(metavar="[NAME]", help="default: all logs")] = None,
+    name: Annotated[
+        str | None,
+        typer.Argument(metavar="[NAME]", help="The log to maintain. [default: all logs]"),
+    ] = None,
 ) -> None:
-    """Do background work now: seal segments, apply retention, remove garbage."""
+    """Seal segments, apply retention and delete unused objects now."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> WorkReport:
@@ -97,12 +107,19 @@ def verify(
     ctx: typer.Context,
     name: Name,
     repair: Annotated[
-        bool, typer.Option("--repair", help="repair what can be repaired without loss")
+        bool,
+        typer.Option(
+            "--repair", help="Repair the damage that can be repaired without losing entries."
+        ),
     ] = False,
-    start: Annotated[int | None, typer.Option("--from", min=0, metavar="SEQ")] = None,
-    end: Annotated[int | None, typer.Option("--to", min=0, metavar="SEQ")] = None,
+    start: Annotated[
+        int | None, typer.Option("--from", min=0, metavar="SEQ", help="Start at this seq.")
+    ] = None,
+    end: Annotated[
+        int | None, typer.Option("--to", min=0, metavar="SEQ", help="Stop before this seq.")
+    ] = None,
 ) -> None:
-    """Read a whole log and check every byte."""
+    """Read a whole log and verify its checksums."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
@@ -115,8 +132,9 @@ def verify(
             print_json(report)
             return
         print(
-            f"log {name} is sound: seq {report.first_seq} .. {report.next_seq} (exclusive), "
-            f"{counted(report.blocks, 'block')} in {counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
+            f"log {name} is intact: seq {report.first_seq} .. {report.next_seq} "
+            f"(exclusive), {counted(report.blocks, 'block')} in "
+            f"{counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
         )
         print(f"digest {report.digest}")
         for key in report.repaired:
@@ -132,11 +150,11 @@ def recover(
         bool,
         typer.Option(
             "--accept-loss",
-            help="close the segment although entries are lost; the log records the loss",
+            help="Close the segment even if entries are lost. The log records the loss.",
         ),
     ] = False,
 ) -> None:
-    """Close the open segment of a writer that has died."""
+    """Close the open segment that a crashed writer left behind."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
@@ -144,9 +162,11 @@ def recover(
         if session.is_json:
             print_json(report)
             return
-        how = "in good order" if report.loss is None else "with a loss"
+        how = "without loss" if report.loss is None else "with a loss"
         print(f"log {name} is closed {how}; its next seq is {report.next_seq}")
         if report.loss is not None:
-            print(f"lost, as accepted: seq {report.loss.from_seq} and later: {report.loss.reason}")
+            print(
+                f"accepted the loss of seq {report.loss.from_seq} and later: {report.loss.reason}"
+            )
 
     session.with_log(name, work)

@@ -37,40 +37,56 @@ def _milliseconds(low: float, text: str) -> Any:  # noqa: ANN401  typer's option
 
 def plan(
     ctx: typer.Context,
-    rate: Annotated[str, typer.Option(metavar="SIZE/s", help="payload a second: 20MB/s")],
-    entry: Annotated[str, typer.Option(metavar="SIZE", help="of an entry")] = "1KiB",
-    days: Annotated[float, typer.Option(min=0, help="that entries are kept")] = 7.0,
+    rate: Annotated[
+        str, typer.Option(metavar="SIZE/s", help="The payload written per second, such as 20MB/s.")
+    ],
+    entry: Annotated[str, typer.Option(metavar="SIZE", help="The size of an entry.")] = "1KiB",
+    days: Annotated[float, typer.Option(min=0, help="How many days entries are kept.")] = 7.0,
     linger_ms: Annotated[
         list[int] | None,
         typer.Option(
-            parser=whole_milliseconds, metavar="N", help="mode object: wait for fuller blocks"
+            parser=whole_milliseconds,
+            metavar="N",
+            help="Estimate mode object with this wait for fuller blocks. Can be repeated.",
         ),
     ] = None,
     max_cost_per_month: Annotated[
-        list[int] | None, typer.Option(metavar="N", help="mode object: dollars for PUTs of blocks")
+        list[int] | None,
+        typer.Option(
+            metavar="N",
+            help="Estimate mode object with this monthly limit on the cost of PUTs, in dollars. "
+            "Can be repeated.",
+        ),
     ] = None,
     put_price: PutPrice = PRICES.requests.puts,
     get_price: GetPrice = PRICES.requests.gets,
     storage_price: Annotated[
-        float, typer.Option(min=0, help="dollars for a GiB and month in the bucket")
+        float, typer.Option(min=0, help="Dollars per GiB and month in the bucket.")
     ] = PRICES.storage,
     disk_price: Annotated[
-        float, typer.Option(min=0, help="dollars for a GiB and month on a disk")
+        float, typer.Option(min=0, help="Dollars per GiB and month on a disk.")
     ] = PRICES.disk,
     node_price: Annotated[
-        float, typer.Option(min=0, help="dollars for a LogStore node and month")
+        float, typer.Option(min=0, help="Dollars per LogStore node and month.")
     ] = PRICES.node,
     transfer_price: Annotated[
-        float, typer.Option(min=0, help="dollars for a GiB between zones")
+        float, typer.Option(min=0, help="Dollars per GiB sent between zones.")
     ] = PRICES.transfer,
-    put_ms: Annotated[float, _milliseconds(0.01, "a small PUT takes")] = SPEEDS.put_ms,
+    put_ms: Annotated[
+        float, _milliseconds(0.01, "The median latency of a small PUT.")
+    ] = SPEEDS.put_ms,
     put_p99_ms: Annotated[
-        float, _milliseconds(0.01, "one PUT in a hundred takes")
+        float, _milliseconds(0.01, "The p99 latency of a PUT.")
     ] = SPEEDS.put_p99_ms,
-    sync_ms: Annotated[float, _milliseconds(0.001, "a disk syncs in")] = SPEEDS.sync_ms,
-    rtt_ms: Annotated[float, _milliseconds(0, "to a node and back")] = SPEEDS.rtt_ms,
+    sync_ms: Annotated[
+        float, _milliseconds(0.001, "The time that a disk takes to sync.")
+    ] = SPEEDS.sync_ms,
+    rtt_ms: Annotated[float, _milliseconds(0, "The round-trip time to a node.")] = SPEEDS.rtt_ms,
 ) -> None:
-    """Estimate latency and monthly cost of a log in each mode. Measures nothing."""
+    """Estimate the latency and monthly cost of a log in each mode.
+
+    The figures are calculated from the options. Nothing is measured.
+    """
     _check("linger_ms", linger_ms)
     _check("max_cost_per_month", max_cost_per_month)
     found = forecast(

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-File = Annotated[Path, typer.Argument(metavar="FILE")]
-Directory = Annotated[Path, typer.Argument(metavar="DIR")]
+File = Annotated[Path, typer.Argument(metavar="FILE", help="The path of the export.")]
+Directory = Annotated[Path, typer.Argument(metavar="DIR", help="The directory of the backup.")]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -38,12 +38,14 @@ def export(
     name: Name,
     file: File,
     force: Annotated[
-        bool, typer.Option("--force", help="replace FILE although it is no export of this log")
+        bool,
+        typer.Option("--force", help="Overwrite FILE even if it is not an export of this log."),
     ] = False,
 ) -> None:
-    """Write a log with its cursors into one file, and check every byte.
+    """Write a log and its cursors to one file.
 
-    An older export of the same log is replaced when the new one is whole.
+    All checksums are verified on the way. An older export of the same log is replaced only when the
+    new one is complete.
     """
     _check(file)
     if not force:
@@ -55,7 +57,7 @@ def export(
 
         return await (await open_log(client, name, "channel describe")).export(str(file))
 
-    _print(session, _copying(session, work), f"log {name} is in {file}")
+    _print(session, _copying(session, work), f"exported log {name} to {file}")
 
 
 def import_(ctx: typer.Context, name: Name, file: File) -> None:
@@ -66,11 +68,14 @@ def import_(ctx: typer.Context, name: Name, file: File) -> None:
     async def work(client: Client) -> ExportReport:
         return await client.import_log(name, str(file))
 
-    _print(session, session.with_client(work, creates=True), f"{file} is log {name}")
+    _print(session, session.with_client(work, creates=True), f"imported {file} as log {name}")
 
 
 def backup(ctx: typer.Context, directory: Directory) -> None:
-    """Write all logs and channels of a store into a new directory, while they are in use."""
+    """Copy all logs and channels of a store to a new directory.
+
+    The store can stay in use during the backup.
+    """
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -82,11 +87,11 @@ def backup(ctx: typer.Context, directory: Directory) -> None:
 
     reports = _Reports(session)
     _copying(session, work)
-    reports.end(f"the store is in {directory}")
+    reports.end(f"backed up the store to {directory}")
 
 
 def restore(ctx: typer.Context, directory: Directory) -> None:
-    """Create all logs and channels of a backup in a new store."""
+    """Restore all logs and channels of a backup into a new store."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -98,7 +103,7 @@ def restore(ctx: typer.Context, directory: Directory) -> None:
 
     reports = _Reports(session)
     session.with_client(work, creates=True)
-    reports.end(f"{directory} is restored")
+    reports.end(f"restored {directory}")
 
 
 async def _needs_login(client: Client) -> bool:
@@ -162,7 +167,7 @@ def _check_replaceable(file: Path, name: str) -> None:
     except OSError as error:
         raise InvalidRequest(f"{file} cannot be read: {error.strerror or error}") from error
     if found != name:
-        what = "is no export" if found is None else f"is the export of log {found}"
+        what = "is not an export" if found is None else f"is the export of log {found}"
         raise AlreadyExists(f"{file} {what}: name another file, or replace it with --force")
 
 

@@ -55,7 +55,8 @@ def check_past(text: str, flag: str, now_us: int) -> None:
     moment = None if _NUMBER.match(text) else moment_of(text)
     if moment is not None and moment.timestamp() > now_us / 1e6 + SKEW_S:
         raise InvalidRequest(
-            f"{flag} {text!r} lies in the future, where nothing has a seq yet: use latest, or set it then"
+            f"{flag} {text!r} lies in the future, so no entry has that time yet: use latest "
+            "or an earlier time"
         )
 
 

@@ -27,26 +27,40 @@ def read(
     start: Annotated[
         str,
         typer.Option(
-            "--from", metavar="X", help="seq, earliest, latest, -n, time, 1h (ago), cursor:NAME"
+            "--from",
+            metavar="X",
+            help="Where to start: a seq, earliest, latest, -N (the last N entries), a time, an "
+            "age such as 1h, or cursor:NAME.",
         ),
     ] = "earliest",
     end: Annotated[
-        str | None, typer.Option("--to", metavar="Y", help="exclusive: seq, time, 1h (ago), tail")
+        str | None,
+        typer.Option(
+            "--to",
+            metavar="Y",
+            help="Stop before this seq, time or age, or at the current end with tail.",
+        ),
     ] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="wait for new entries")] = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep waiting for new entries.")
+    ] = False,
     shape: Annotated[
         Output,
         typer.Option(
             "--format",
-            help="lines, raw: payloads as they are; jsonl: with seq, headers, time; parquet, arrow: a table",
+            help="lines, raw and hex print only payloads. jsonl adds the seq, headers and time. "
+            "parquet and arrow write a table.",
         ),
     ] = Output.LINES,
-    limit: Annotated[int | None, typer.Option(min=0, metavar="N", help="at most N entries")] = None,
+    limit: Annotated[
+        int | None, typer.Option(min=0, metavar="N", help="Print at most N entries.")
+    ] = None,
     template: Annotated[
         str | None,
         typer.Option(
             metavar="TEXT",
-            help="a line for each, instead of --format: '%o %t %v': seq, time, payload",
+            help="Print each entry with this template instead of --format. %o is the seq, %t "
+            "the time and %v the payload.",
         ),
     ] = None,
     payload: table_flags.Payload = None,
@@ -55,7 +69,7 @@ def read(
     unknown_fields: table_flags.UnknownFields = None,
     infer_rows: table_flags.InferRows = None,
 ) -> None:
-    """Print entries of a log."""
+    """Print the entries of a log."""
     from woodpecker.cli.log.entry_output import Request, copy_out
 
     session: Session = ctx.obj

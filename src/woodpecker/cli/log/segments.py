@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.common.commands import Group
-from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table, time_text
+from woodpecker.cli.common.output import (
+    bytes_text,
+    counted,
+    print_facts,
+    print_json,
+    print_table,
+    time_text,
+)
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 from woodpecker.errors import NotFound
@@ -18,12 +25,14 @@ if TYPE_CHECKING:
     from woodpecker.client.log import Log
     from woodpecker.core.manifest import Manifest, Segment
 
-SegmentId = Annotated[int, typer.Argument(metavar="SEGMENT", min=0, help="its number in the log")]
+SegmentId = Annotated[
+    int, typer.Argument(metavar="SEGMENT", min=0, help="The number of the segment in its log.")
+]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="The segments of a log.")
+    group = Group(help="Inspect, close and seal the segments of a log.")
     group.command("list")(list_segments)
     group.command("show")(show)
     group.command("fence")(fence)
@@ -32,7 +41,7 @@ def add_to(app: typer.Typer) -> None:
 
 
 def list_segments(ctx: typer.Context, name: Name) -> None:
-    """List the segments of a log, oldest first: state, range, where each one lies."""
+    """List the segments of a log with their state, range and location."""
     from woodpecker.client.kept import on_kept
 
     session: Session = ctx.obj
@@ -61,7 +70,10 @@ def list_segments(ctx: typer.Context, name: Name) -> None:
 
 
 def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
-    """Show one segment; of kind quorum: each replica, how far it is behind, who fenced it and why."""
+    """Show the details of one segment.
+
+    For a segment in mode quorum, this includes the lag of each replica, and who fenced it and why.
+    """
     from woodpecker.app.client import cluster_of
     from woodpecker.cli.log.replicas import look_at_replicas
 
@@ -99,12 +111,15 @@ def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
 def fence(
     ctx: typer.Context,
     name: Name,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Fence the writer of a log and close its open segment. Nothing is lost."""
+    """Fence the writer of a log and close its open segment.
+
+    No acknowledged entry is lost.
+    """
     session: Session = ctx.obj
     if not yes and sys.stdin.isatty():
-        typer.confirm(f"End the writer of log {name}, if it has one?", abort=True)
+        typer.confirm(f"Fence the writer of log {name}, if it has one?", abort=True)
 
     async def work(log: Log) -> int:
         return (await log.recover()).next_seq
@@ -117,7 +132,7 @@ def fence(
 
 
 def seal(ctx: typer.Context, name: Name) -> None:
-    """Seal all closed segments of a log now, instead of waiting for a node or a client to do it."""
+    """Seal the closed segments of a log now, without waiting for background work."""
     from woodpecker.client.sealing import seal_log
 
     session: Session = ctx.obj
@@ -128,7 +143,7 @@ def seal(ctx: typer.Context, name: Name) -> None:
     count = session.with_client(work)
     session.report(
         {"name": name, "sealed": count},
-        f"log {name}: {count} segments sealed now; none is left that is closed and not sealed",
+        f"sealed {counted(count, 'segment')} of log {name}; all its closed segments are sealed",
     )
 
 
@@ -147,7 +162,7 @@ async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, S
     if found is not None:
         return found
     raise NotFound(
-        f"log {name!r} has no segment {segment_id} (any more): see `segment list {name}`"
+        f"log {name!r} has no segment {segment_id}: see `woodpecker segment list {name}`"
     )
 
 
