@@ -52,7 +52,7 @@ def test_subscriptions_with_their_lag(cli, channel) -> None:
 
     assert cli.json("subscription", "reset", channel, "audit", "earliest")["cursor"] == "audit"
     assert cli.ok("subscribe", channel, "audit", "--max", "1") == b"0\n"
-    assert b"goes on from seq" in cli.ok("subscription", "reset", channel, "audit", "-1h")
+    assert b"continues from seq" in cli.ok("subscription", "reset", channel, "audit", "-1h")
     assert cli.json("subscription", "describe", channel, "audit")["lag"]["messages"] == 10
     assert "POSITION 'soon'" in cli.fails(3, "subscription", "reset", channel, "audit", "soon")
 
@@ -122,7 +122,7 @@ def test_a_channel_is_trimmed_and_its_neighbours_keep_theirs(cli, channel) -> No
 
     before = ("--before", str(places[7]["seq"]))
     preview = cli.ok("channel", "trim", channel, *before, "--dry-run").decode()
-    assert "would drop 7 messages, 7 B\n" in preview
+    assert "would remove 7 messages, 7 B\n" in preview
     assert f"woodpecker subscription reset {channel} late earliest" in preview
     held = cli.json("channel", "trim", channel, *before, "--hold", "--dry-run")
     assert (held["held_by"], held["messages"], held["behind"]) == ("late", 3, [])

@@ -78,7 +78,7 @@ async def test_both_ways_with_groups_and_a_kill(service, tmp_path):
     made = await asyncio.to_thread(
         subprocess.run, words, env=clean_env(), capture_output=True, check=True
     )
-    assert b"there was no group mialer: it is new" in made.stderr
+    assert b"created group mialer, which did not exist" in made.stderr
     await shell("group", "delete", "mialer")
     await shell("group", "delete", "mailer")
     assert json.loads(await shell("group", "list", "--output", "json")) == []

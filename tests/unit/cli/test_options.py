@@ -224,7 +224,7 @@ def test_lines_keep_what_an_editor_added_and_say_so(cli, encoding, end, said):
 
 def test_a_new_cursor_is_announced(cli):
     cli.ok("log", "create", "x")
-    assert "cursor typo is new" in cli("cursor", "commit", "x", "typo", "0").stderr
+    assert "created cursor typo" in cli("cursor", "commit", "x", "typo", "0").stderr
     cli.ok("cursor", "commit", "x", "typo", "0")
     assert [cli.json("cursor", "commit", "x", "c", "0")["created"] for _ in range(2)] == [
         True,
@@ -241,7 +241,7 @@ def test_verify_says_that_it_was_sent_beyond_the_end(cli):
 
 def test_paths_that_are_not_utf_8(cli):
     cli.ok("log", "create", "x")
-    assert cli.ok("export", "x", "\udce4").startswith(b"log x is in \\udce4")
+    assert cli.ok("export", "x", "\udce4").startswith(b"exported log x to \\udce4")
     assert "not UTF-8" in cli.fails(3, "log", "create", "x", "--store", "s\udce4")
     assert "not UTF-8" in cli.fails(3, "-o", "json", "config", "explain", "--store", "s\udce4")
     assert [path.name for path in Path().iterdir()] == ["\udce4"]

@@ -208,7 +208,7 @@ def test_an_ephemeral_message_has_no_place() -> None:
      b'{"payload": "a", "properties": [["a"]]}'],
 )  # fmt: skip
 def test_what_is_no_message(line) -> None:
-    with pytest.raises(InvalidRequest, match="line 7 is no message"):
+    with pytest.raises(InvalidRequest, match="line 7 is not a valid message"):
         message_from_json(line, 7)
 
 

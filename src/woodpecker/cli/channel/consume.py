@@ -18,25 +18,35 @@ from woodpecker.errors import InvalidRequest
 if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient
 
-STARTS = "earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
-Start = Annotated[str, typer.Option("--from", metavar="X", help=STARTS)]
-Type = Annotated[str | None, typer.Option("--type", metavar="T", help="only of this type")]
-Key = Annotated[str | None, typer.Option("--key", metavar="K", help="only with this key")]
+STARTS = "earliest, latest, a seq, seq.index, a time, an age such as 1h, or tick:T"
+Start = Annotated[
+    str, typer.Option("--from", metavar="POSITION", help=f"Where to start: {STARTS}.")
+]
+Type = Annotated[
+    str | None, typer.Option("--type", metavar="T", help="Print only messages of this type.")
+]
+Key = Annotated[
+    str | None, typer.Option("--key", metavar="K", help="Print only messages with this key.")
+]
 Property = Annotated[
     list[str] | None,
-    typer.Option("--property", metavar="N=V", help="only with this property; repeatable"),
+    typer.Option(
+        "--property", metavar="N=V", help="Print only messages with this property. Can be repeated."
+    ),
 ]
 Form = Annotated[
     Shape,
     typer.Option(
-        "--format", help="lines, raw: payloads as they are; jsonl: with position, key, ..."
+        "--format",
+        help="lines, raw and hex print only payloads. jsonl adds the position, key and properties.",
     ),
 ]
 FormOrTable = Annotated[
     Output,
     typer.Option(
         "--format",
-        help="lines, raw: payloads as they are; jsonl: with position, key, ...; parquet, arrow: a table",
+        help="lines, raw and hex print only payloads. jsonl adds the position, key and "
+        "properties. parquet and arrow write a table.",
     ),
 ]
 Template = Annotated[
@@ -44,7 +54,9 @@ Template = Annotated[
     typer.Option(
         "--template",
         metavar="TEXT",
-        help="a line for each, instead of --format: '%p %o %t %k %y %v': partition, seq, time, key, type, payload",
+        help="Print each message with this template instead of --format. %p is the "
+        "partition, %o the seq, %t the time, %k the key, %y the type and %v the "
+        "payload.",
     ),
 ]
 
@@ -63,34 +75,55 @@ class Order(StrEnum):
 
 
 def _of_shared(metavar: str, text: str) -> Any:  # noqa: ANN401  as typer declares it
-    return typer.Option(metavar=metavar, help=f"with --shared: {text}")
+    return typer.Option(metavar=metavar, help=f"With --shared, {text}")
 
 
 FirstStart = Annotated[
     str | None,
     typer.Option(
-        "--from", metavar="X", help=f"for a new subscription: {STARTS} (default: earliest)"
+        "--from",
+        metavar="POSITION",
+        help=f"Where a new subscription starts: {STARTS}. [default: earliest]",
     ),
 ]
 AckMode = Annotated[
     Ack,
-    typer.Option(help="auto: acknowledge each message once it is printed; none: all come again"),
+    typer.Option(
+        help="auto acknowledges each message once it is printed. With none, the messages "
+        "are delivered again."
+    ),
 ]
 Most = Annotated[
-    int | None, typer.Option("--limit", "--max", min=1, metavar="N", help="end after N messages")
+    int | None, typer.Option("--limit", "--max", min=1, metavar="N", help="Exit after N messages.")
 ]
 Shared = Annotated[
-    bool, typer.Option("--shared", help="share the messages with other workers of this name")
+    bool,
+    typer.Option(
+        "--shared",
+        help="Use the subscription as a work queue, which shares its messages among all workers.",
+    ),
 ]
 AckWait = Annotated[
-    float | None, _of_shared("S", "deliver a message again after S seconds (at first: 30)")
+    float | None,
+    _of_shared(
+        "S",
+        "redeliver a message whose worker has not responded for S seconds. [default "
+        "for a new queue: 30]",
+    ),
 ]
 MaxDeliveries = Annotated[
-    int | None, _of_shared("N", "give a message up after N deliveries (at first: 0, no limit)")
+    int | None,
+    _of_shared("N", "reject a message after N deliveries. [default for a new queue: 0, no limit]"),
 ]
-DeadLetters = Annotated[str | None, _of_shared("CHANNEL", "send the messages given up there")]
-Ordered = Annotated[Order | None, _of_shared("key", "deliver a key's messages one after another")]
-Prefetch = Annotated[int | None, _of_shared("N", "fetch N messages ahead (default: by speed)")]
+DeadLetters = Annotated[
+    str | None, _of_shared("CHANNEL", "send rejected messages to this channel.")
+]
+Ordered = Annotated[
+    Order | None, _of_shared("key", "deliver the messages of each key one at a time, in order.")
+]
+Prefetch = Annotated[
+    int | None, _of_shared("N", "fetch N messages ahead. [default: adapts to the worker's speed]")
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -106,17 +139,22 @@ def consume(
     end: Annotated[
         str | None,
         typer.Option(
-            "--to", metavar="Y", help="exclusive: seq, seq.index, time, 1h (ago), tick:T, tail"
+            "--to",
+            metavar="Y",
+            help="Stop before this position: a seq, seq.index, a time, an age, tick:T, or tail "
+            "for the current end.",
         ),
     ] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="wait for new messages")] = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep waiting for new messages.")
+    ] = False,
     type_: Type = None,
     key: Key = None,
     properties: Property = None,
     shape: FormOrTable = Output.LINES,
     template: Template = None,
     limit: Annotated[
-        int | None, typer.Option(min=0, metavar="N", help="at most N messages")
+        int | None, typer.Option(min=0, metavar="N", help="Print at most N messages.")
     ] = None,
     payload: table_flags.Payload = None,
     schema: table_flags.Schema = None,
@@ -124,7 +162,11 @@ def consume(
     unknown_fields: table_flags.UnknownFields = None,
     infer_rows: table_flags.InferRows = None,
 ) -> None:
-    """Print the messages of a channel. With --follow, wait for new ones, up to --to if it is given."""
+    """Print the messages of a channel.
+
+    The command exits at the current end of the channel. With --follow, it waits for new messages,
+    up to --to if that is given.
+    """
     from woodpecker.cli.channel.message_output import Request, copy_out
 
     session: Session = ctx.obj
@@ -160,7 +202,7 @@ def consume(
 def subscribe(
     ctx: typer.Context,
     name: ChannelName,
-    cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")],
+    cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the subscription.")],
     start: FirstStart = None,
     ack: AckMode = Ack.AUTO,
     limit: Most = None,
@@ -176,9 +218,10 @@ def subscribe(
     ordered: Ordered = None,
     prefetch: Prefetch = None,
 ) -> None:
-    """Print the messages of a subscription. The next run continues behind what was acknowledged.
+    """Print the messages of a subscription, and remember how far it has read.
 
-    --from is where a new subscription begins. Its filter cannot change.
+    The next run continues after the last acknowledged message. The first run creates the
+    subscription, and its filter cannot be changed later.
     """
     from woodpecker.cli.channel.message_output import Request, copy_subscribed
     from woodpecker.streaming.client.shared_opening import SharedOptions

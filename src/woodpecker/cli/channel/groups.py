@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="name of the group")]
+GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="The name of the group.")]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Groups of Kafka's consumers: how far they are, and moving them.")
+    group = Group(help="Manage Kafka consumer groups.")
     group.command("list")(list_groups)
     group.command("describe")(describe)
     group.command("reset")(reset)
@@ -33,7 +33,7 @@ def add_to(app: typer.Typer) -> None:
 
 
 def list_groups(ctx: typer.Context, kafka: Brokers = None) -> None:
-    """List the groups, with what they have not read yet."""
+    """List the consumer groups with their lag."""
     session: Session = ctx.obj
     found = _with_admin(session, kafka, lambda admin: admin.all())
     if session.is_json:
@@ -43,11 +43,11 @@ def list_groups(ctx: typer.Context, kafka: Brokers = None) -> None:
         (one.group, one.state, len(one.clients), one.messages, _seconds(one.seconds))
         for one in found
     ]
-    print_table(("group", "state", "members", "messages", "behind"), rows)
+    print_table(("group", "state", "members", "lag", "behind"), rows)
 
 
 def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
-    """Show a group: who is in it, and how far it is in each partition."""
+    """Show the members of a group and its lag in each partition."""
     session: Session = ctx.obj
 
     async def work(admin: GroupAdmin) -> tuple[GroupFacts, str]:
@@ -78,20 +78,29 @@ def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> Non
         )
         for one in found.partitions
     ]
-    print_table(("topic", "partition", "offset", "end", "messages", "behind"), rows)
+    print_table(("topic", "partition", "offset", "end", "lag", "behind"), rows)
 
 
 def reset(
     ctx: typer.Context,
     group: GroupName,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="or TOPIC:PARTITION")],
+    topic: Annotated[
+        str,
+        typer.Argument(metavar="TOPIC", help="The topic, or TOPIC:PARTITION for one partition."),
+    ],
     position: Annotated[
         str,
-        typer.Argument(metavar="POSITION", help="earliest, latest, an offset, a time, 1h (ago)"),
+        typer.Argument(
+            metavar="POSITION",
+            help="The position: earliest, latest, an offset, a time, or an age such as 1h.",
+        ),
     ],
     kafka: Brokers = None,
 ) -> None:
-    """Let a group go on from POSITION in a topic. Stop its consumers first."""
+    """Set the offsets of a group in a topic.
+
+    Stop the group's consumers first.
+    """
     from woodpecker.app.positions import partition_of, place_of
 
     session: Session = ctx.obj
@@ -122,22 +131,25 @@ def reset(
             )
     if is_new:  # perhaps a typo
         print(
-            f"there was no group {shown}: it is new; `woodpecker group list` shows the others",
+            f"created group {shown}, which did not exist; `woodpecker group list` shows all groups",
             file=sys.stderr,
         )
     if session.is_json:
         print_json([_place(place, at) for place, at in found.items()])
         return
     for (_, index), at in sorted(found.items()):
-        print(f"group {shown} goes on from offset {at} in partition {index} of {name}")
+        print(f"group {shown} continues from offset {at} in partition {index} of {name}")
 
 
 def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
-    """Delete a group with its offsets. Stop its consumers first."""
+    """Delete a group and its offsets.
+
+    Stop the group's consumers first.
+    """
     session: Session = ctx.obj
     session.writable()
     _with_admin(session, kafka, lambda admin: admin.delete(group))
-    session.report({"group": group, "deleted": True}, f"group {one_line(group)} is deleted")
+    session.report({"group": group, "deleted": True}, f"deleted group {one_line(group)}")
 
 
 def _with_admin(

@@ -67,7 +67,7 @@ def message_from_json(line: bytes, number: int) -> Message:
             raise TypeError("it is not a JSON object")
         unknown = sorted(set(found) - _KEYS)
         if unknown:
-            raise ValueError(f"unknown member {unknown[0]!r}")
+            raise ValueError(f"unknown field {unknown[0]!r}")
         payload = _get(found, "payload")
         if payload is None:
             raise ValueError("one of 'payload' and 'payload_base64' is needed")
@@ -76,9 +76,9 @@ def message_from_json(line: bytes, number: int) -> Message:
         )
     except (ValueError, TypeError, Base64Error, InvalidRequest) as error:
         raise InvalidRequest(
-            f"line {number} is no message as JSON: {error}. Needed is "
-            '{"payload": "text", "key": "k", "type": "t", "properties": [["name", "value"]]}; '
-            "to keep JSON documents as they are use --format lines"
+            f"line {number} is not a valid message: {error}. Each line must look like "
+            f'{{"payload": "text", "key": "k", "type": "t", "properties": [["name", "value"]]}}. '
+            "To keep JSON documents as they are, use --format lines"
         ) from None
 
 

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.subscription_admin import SubscriptionState
     from woodpecker.streaming.core.values import Position
 
-CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="name of the subscription")]
+CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the subscription.")]
 Counting = Annotated[
     float,
     typer.Option(
         parser=amount("_s", 0, whole=False),
         metavar="S",
-        help="count what is before each for so long at most",
+        help="The longest time to spend on counting the lag of each subscription.",
     ),
 ]
 COUNT_FOR_S = 5.0
@@ -38,7 +38,7 @@ _COUNTS = ("waiting", "running", "delayed", "dead")
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Subscriptions of a channel: how far they are, and moving them.")
+    group = Group(help="Manage the subscriptions and work queues of a channel.")
     group.command("list")(list_subscriptions)
     group.command("describe")(describe)
     group.command("alter")(alter)
@@ -51,7 +51,7 @@ def add_to(app: typer.Typer) -> None:
 def list_subscriptions(
     ctx: typer.Context, name: ChannelName, count_for_s: Counting = COUNT_FOR_S
 ) -> None:
-    """List the subscriptions of a channel, with what is not acknowledged yet."""
+    """List the subscriptions of a channel with their lag."""
     session: Session = ctx.obj
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
@@ -63,7 +63,7 @@ def list_subscriptions(
     if session.is_json:
         print_json(found)
         return
-    head = ("subscription", "partition", "position", "messages", "size", "behind", "holder")
+    head = ("subscription", "partition", "position", "lag", "size", "behind", "holder")
     counts = (*_COUNTS, "workers") if any(one["queue"] for one in found) else ()
     rows = [
         (
@@ -82,7 +82,7 @@ def describe(
     cursor: CursorName,
     count_for_s: Counting = COUNT_FOR_S,
 ) -> None:
-    """Show a subscription: where it is, who has it, its filter, what is not acknowledged yet."""
+    """Show the position, consumer, filter and lag of a subscription."""
     session: Session = ctx.obj
 
     async def work(client: StreamingClient) -> dict[str, Any]:
@@ -116,12 +116,12 @@ def describe(
             "subscription": cursor,
             "position": "\n".join(
                 (f"partition {one['partition']}: " if len(found["partitions"]) > 1 else "")
-                + f"all below seq {_position(one)} is acknowledged"
+                + f"acknowledged up to seq {_position(one)}"
                 for one in found["partitions"]
             ),
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
             **(_queue_facts(found) if found["queue"] else {"holder": one_line(found["holder"])}),
-            "only": "\n".join(map(one_line, wanted)),
+            "filter": "\n".join(map(one_line, wanted)),
         }
     )
 
@@ -136,19 +136,26 @@ def alter(
         typer.Option(
             parser=amount("_s", 0, whole=False),
             metavar="S",
-            help="deliver a message again if its worker is silent for so long",
+            help="Redeliver a message whose worker has not responded for this long.",
         ),
     ] = None,
     max_deliveries: Annotated[
         int | None,
-        typer.Option(min=0, metavar="N", help="reject a message after so many; 0: no limit"),
+        typer.Option(
+            min=0,
+            metavar="N",
+            help="Reject a message after this many deliveries. 0 means no limit.",
+        ),
     ] = None,
     dead_letters: Annotated[
         str | None,
-        typer.Option(metavar="CHANNEL", help="where rejected messages go; '': drop them"),
+        typer.Option(
+            metavar="CHANNEL",
+            help="Send rejected messages to this channel. With '', they are dropped.",
+        ),
     ] = None,
 ) -> None:
-    """Change the settings of a shared subscription."""
+    """Change the settings of a work queue (a shared subscription)."""
     session: Session = ctx.obj
     if (ack_wait_s, max_deliveries, dead_letters) == (None, None, None):
         raise typer.BadParameter("give --ack-wait-s, --max-deliveries or --dead-letters")
@@ -170,10 +177,16 @@ def redrive(
     cursor: CursorName,
     dead_letters: Annotated[
         str | None,
-        typer.Option(metavar="CHANNEL", help="take them from here, not from its present one"),
+        typer.Option(
+            metavar="CHANNEL",
+            help="Read the dead letters from this channel instead of the configured one.",
+        ),
     ] = None,
 ) -> None:
-    """Send the dead letters of a shared subscription back. Every reader of the channel gets them."""
+    """Send the dead letters of a work queue back to its channel.
+
+    Every consumer of the channel receives them again, not only this queue.
+    """
     session: Session = ctx.obj
     session.writable()
 
@@ -194,11 +207,16 @@ def reset(
     position: Annotated[
         str,
         typer.Argument(
-            metavar="POSITION", help="earliest, latest, seq, seq.index, time, 1h (ago), tick:T"
+            metavar="POSITION",
+            help="The position: earliest, latest, a seq, seq.index, a time, an age such as 1h, "
+            "or tick:T.",
         ),
     ],
 ) -> None:
-    """Let a subscription go on from POSITION. Its holder is fenced; workers continue there."""
+    """Move a subscription to another position.
+
+    Its current consumer is fenced. The workers of a work queue continue from the new position.
+    """
     session: Session = ctx.obj
     session.writable()
 
@@ -214,12 +232,12 @@ def reset(
     others = f" in partition 0, and is reset in all {partitions}" if partitions > 1 else ""
     session.report(
         {"cursor": cursor, "seq": place.seq, "index": place.index},
-        f"subscription {cursor} goes on from seq {place.seq}.{place.index}{others}",
+        f"subscription {cursor} continues from seq {place.seq}.{place.index}{others}",
     )
 
 
 def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
-    """Delete a subscription; it holds back no messages any more."""
+    """Delete a subscription, so that it stops holding back retention."""
     session: Session = ctx.obj
     session.writable()
 
@@ -227,7 +245,7 @@ def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
         await (await client.open_channel(name)).delete_subscription(cursor)
 
     with_streaming(session, work)
-    session.report({"cursor": cursor, "deleted": True}, f"subscription {cursor} is deleted")
+    session.report({"cursor": cursor, "deleted": True}, f"deleted subscription {cursor}")
 
 
 async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float) -> dict[str, Any]:

@@ -11,36 +11,47 @@ from woodpecker.cli.common.commands import Group
 from woodpecker.errors import InvalidRequest
 
 app = Group(
-    help="Run the log in a simulated world: virtual time, one process, faults drawn by seeds.",
+    help="Test Woodpecker in a deterministic simulator.\n\nThe simulator runs in one "
+    "process on virtual time. Each seed injects different faults.",
 )
 
 
 @app.command("run")
 def run(
-    seeds: Annotated[int, typer.Option(min=1, help="how many")] = 100,
-    first: Annotated[int, typer.Option(min=0, help="the first one")] = 0,
-    jobs: Annotated[int, typer.Option(min=1, help="processes")] = 1,
+    seeds: Annotated[int, typer.Option(min=1, help="The number of seeds to run.")] = 100,
+    first: Annotated[int, typer.Option(min=0, help="The first seed.")] = 0,
+    jobs: Annotated[int, typer.Option(min=1, help="The number of processes to use.")] = 1,
     kind: Annotated[
         str,
         typer.Option(
             metavar="any|object|quorum|stream|kafka|queue",
-            help="logs with this kind of segments, a streaming service, or Kafka applications or work queues on it",
+            help="What to simulate: logs in one mode, the streaming service, Kafka applications "
+            "or work queues.",
         ),
     ] = "any",
-    mutant: Annotated[str, typer.Option(metavar="NAME", help="plant this bug")] = "",
+    mutant: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="Plant this bug, to check that the simulator finds it."),
+    ] = "",
     trace: Annotated[
-        bool, typer.Option("--trace", help="print each event: virtual time, who, to whom, what")
+        bool,
+        typer.Option(
+            "--trace", help="Print each event with its virtual time, sender and receiver."
+        ),
     ] = False,
-    seconds: Annotated[float | None, typer.Option(help="stop after this long")] = None,
+    seconds: Annotated[float | None, typer.Option(help="Stop after this many seconds.")] = None,
 ) -> None:
-    """Run seeds; exit code 1 if a rule of the log was broken, or a kind of fault never struck."""
+    """Run the simulator with a range of seeds.
+
+    The exit code is 1 if a guarantee was violated, or if some kind of fault never occurred.
+    """
     from woodpecker.testing.sim import campaign, plan
     from woodpecker.testing.sim.mutants import all_mutants, planted
     from woodpecker.testing.sim.run import run_seed
 
     kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA, plan.QUEUE)
     if kind not in kinds:
-        raise InvalidRequest(f"--kind {kind!r}: {', '.join(kinds)}")
+        raise InvalidRequest(f"--kind {kind!r}: choose one of {', '.join(kinds)}")
     if mutant and mutant not in all_mutants():
         raise InvalidRequest(f"--mutant {mutant!r}: see 'woodpecker sim mutants'")
     campaign.prepare_process()
@@ -62,7 +73,7 @@ def run(
 
 @app.command("mutants")
 def mutants() -> None:
-    """List the bugs that can be planted."""
+    """List the bugs that --mutant can plant."""
     from woodpecker.testing.sim.mutants import all_mutants
 
     for mutant in all_mutants().values():

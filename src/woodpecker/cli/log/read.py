@@ -28,7 +28,7 @@ def read(
         str,
         typer.Option(
             "--from",
-            metavar="X",
+            metavar="POSITION",
             help="Where to start: a seq, earliest, latest, -N (the last N entries), a time, an "
             "age such as 1h, or cursor:NAME.",
         ),
