@@ -161,7 +161,9 @@ def test_subscriptions_show_their_partitions(cli):
     ]
     assert [rows[0], *rows[2:]] == [["subscription", "partition"], ["mailer", "0"], ["mailer", "1"]]
     assert cli.json("subscription", "list", "subs:1", "--count-for-s", "1m")[0]["partition"] == 1
-    assert b"partition 1: acknowledged up to" in cli.ok("subscription", "describe", "subs", "mailer")
+    assert b"partition 1: acknowledged up to" in cli.ok(
+        "subscription", "describe", "subs", "mailer"
+    )
 
 
 def test_what_exist_ok_leaves_as_it_is_is_named(cli):
