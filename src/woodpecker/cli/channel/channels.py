@@ -34,6 +34,36 @@ PAGE = 1000
 ALTERED = ("name", "partitions", "retention_age_s", "retention_bytes", "compaction", "attributes")
 MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
 
+NewNames = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="NAME...",
+        help="The names of the channels, or - to read one name per line from stdin.",
+    ),
+]
+NewAttributes = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="KEY=TEXT",
+        help="Store your own key and value with the channel. Can be repeated.",
+    ),
+]
+Partitions = Annotated[
+    int,
+    typer.Option(
+        min=1,
+        metavar="N",
+        help="The number of partitions. Messages with the same key go to the same partition.",
+    ),
+]
+OwnLog = Annotated[
+    bool,
+    typer.Option(
+        "--own-log",
+        help="Give each partition its own log instead of a shared one. This suits large channels.",
+    ),
+]
+
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: their group."""
@@ -52,13 +82,7 @@ def add_to(app: typer.Typer) -> typer.Typer:
 
 def create(
     ctx: typer.Context,
-    names: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="NAME...",
-            help="The names of the channels, or - to read one name per line from stdin.",
-        ),
-    ],
+    names: NewNames,
     exist_ok: Annotated[
         bool, typer.Option("--exist-ok", help="Succeed if the channel already exists.")
     ] = False,
@@ -68,29 +92,9 @@ def create(
             parser=whole_seconds, metavar="N|7d", help="Remove messages that are older than this."
         ),
     ] = None,
-    attribute: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="KEY=TEXT",
-            help="Store your own key and value with the channel. Can be repeated.",
-        ),
-    ] = None,
-    partitions: Annotated[
-        int,
-        typer.Option(
-            min=1,
-            metavar="N",
-            help="The number of partitions. Messages with the same key go to the same partition.",
-        ),
-    ] = 1,
-    own_log: Annotated[
-        bool,
-        typer.Option(
-            "--own-log",
-            help="Give each partition its own log instead of a shared one. This suits large "
-            "channels.",
-        ),
-    ] = False,
+    attribute: NewAttributes = None,
+    partitions: Partitions = 1,
+    own_log: OwnLog = False,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
     min_compaction_lag_ms: policy.MinLag = None,

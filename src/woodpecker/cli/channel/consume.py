@@ -124,6 +124,15 @@ Ordered = Annotated[
 Prefetch = Annotated[
     int | None, _of_shared("N", "fetch N messages ahead. [default: adapts to the worker's speed]")
 ]
+Stop = Annotated[
+    str | None,
+    typer.Option(
+        "--to",
+        metavar="Y",
+        help="Stop before this position: a seq, seq.index, a time, an age, tick:T, or tail "
+        "for the current end.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -136,15 +145,7 @@ def consume(
     ctx: typer.Context,
     name: ChannelName,
     start: Start = "earliest",
-    end: Annotated[
-        str | None,
-        typer.Option(
-            "--to",
-            metavar="Y",
-            help="Stop before this position: a seq, seq.index, a time, an age, tick:T, or tail "
-            "for the current end.",
-        ),
-    ] = None,
+    end: Stop = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Keep waiting for new messages.")
     ] = False,

@@ -42,6 +42,34 @@ Delete = Annotated[
         "--delete", help="Treat each line or --message as a key, and send a tombstone for it."
     ),
 ]
+InputForm = Annotated[
+    Form,
+    typer.Option(
+        "--format",
+        help="How to read the input: a message per line, or JSON lines as `consume` prints them.",
+    ),
+]
+KeyFrom = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FIELD",
+        help="Read each line as a JSON object, and use this field as the key.",
+    ),
+]
+InTransaction = Annotated[
+    bool,
+    typer.Option(
+        "--transaction",
+        help="Send everything in one transaction, so that consumers see all messages or none.",
+    ),
+]
+ProducerName = Annotated[
+    str | None,
+    typer.Option(
+        metavar="ID",
+        help="The name of the producer. An earlier producer with this name is fenced.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -56,38 +84,14 @@ def produce(
         str | None, typer.Argument(metavar="[FILE]", help="The file to read. [default: stdin]")
     ] = None,
     message: Texts = None,
-    form: Annotated[
-        Form,
-        typer.Option(
-            "--format",
-            help="How to read the input: a message per line, or JSON lines as `consume` prints them.",
-        ),
-    ] = Form.LINES,
-    key_from: Annotated[
-        str | None,
-        typer.Option(
-            metavar="FIELD",
-            help="Read each line as a JSON object, and use this field as the key.",
-        ),
-    ] = None,
+    form: InputForm = Form.LINES,
+    key_from: KeyFrom = None,
     key: Annotated[str | None, typer.Option(metavar="K", help="The key of all messages.")] = None,
     type_: Annotated[
         str | None, typer.Option("--type", metavar="T", help="The type of all messages.")
     ] = None,
-    transaction: Annotated[
-        bool,
-        typer.Option(
-            "--transaction",
-            help="Send everything in one transaction, so that consumers see all messages or none.",
-        ),
-    ] = False,
-    producer: Annotated[
-        str | None,
-        typer.Option(
-            metavar="ID",
-            help="The name of the producer. An earlier producer with this name is fenced.",
-        ),
-    ] = None,
+    transaction: InTransaction = False,
+    producer: ProducerName = None,
     delete: Delete = False,
 ) -> None:
     """Send the lines of a file or of stdin to a channel.

@@ -26,6 +26,26 @@ Names = Annotated[
     list[str] | None,
     typer.Argument(metavar="CHANNELS...", help="Channel names, or prefixes followed by *."),
 ]
+Readable = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--read", metavar="NAMES", help="Allow consuming from these channels. Can be repeated."
+    ),
+]
+Writable = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--write", metavar="NAMES", help="Allow producing to these channels. Can be repeated."
+    ),
+]
+Manageable = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--manage",
+        metavar="NAMES",
+        help="Allow creating and deleting these channels. Can be repeated.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -43,26 +63,9 @@ def add_to(app: typer.Typer) -> None:
 def add(
     ctx: typer.Context,
     name: UserName,
-    read: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--read", metavar="NAMES", help="Allow consuming from these channels. Can be repeated."
-        ),
-    ] = None,
-    write: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--write", metavar="NAMES", help="Allow producing to these channels. Can be repeated."
-        ),
-    ] = None,
-    manage: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--manage",
-            metavar="NAMES",
-            help="Allow creating and deleting these channels. Can be repeated.",
-        ),
-    ] = None,
+    read: Readable = None,
+    write: Writable = None,
+    manage: Manageable = None,
     operate: Annotated[
         bool, typer.Option("--operate", help="Allow draining nodes and moving pchannels.")
     ] = False,

@@ -7,11 +7,12 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import typer
 
 from woodpecker.cli.common.commands import Group
+from woodpecker.cli.dev import bench_options as options
 from woodpecker.cli.dev.bench_run import (
     Run,
     measure,
@@ -28,22 +29,6 @@ app = Group(
     "of the disk or bucket below it.",
 )
 
-Quick: TypeAlias = Annotated[
-    bool, typer.Option("--quick", help="Finish in less than a minute, with less exact results.")
-]
-Pairs: TypeAlias = Annotated[
-    int | None,
-    typer.Option(min=1, help="How many times to measure Woodpecker and the limit in turn."),
-]
-EntryRates: TypeAlias = Annotated[
-    list[float] | None,
-    typer.Option(metavar="N", help="Offer this many entries per second (open loop)."),
-]
-MessageRates: TypeAlias = Annotated[
-    list[float] | None,
-    typer.Option(metavar="N", help="Offer this many messages per second (open loop)."),
-]
-
 
 @app.command("append")
 @measuring
@@ -52,34 +37,16 @@ def append(
     size: Annotated[
         list[int] | None, typer.Option(metavar="BYTES", help="The size of an entry.")
     ] = None,
-    mode: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="many|submit",
-            help="How entries are written: in batches with append_many, or one by one with submit.",
-        ),
-    ] = None,
-    in_flight: Annotated[
-        list[int] | None,
-        typer.Option(metavar="N", help="The number of tasks that append concurrently."),
-    ] = None,
-    rate: EntryRates = None,
-    pairs: Pairs = None,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
-    ] = None,
+    mode: options.Modes = None,
+    in_flight: options.InFlight = None,
+    rate: options.EntryRates = None,
+    pairs: options.Pairs = None,
+    seconds: options.Seconds = None,
     background: Annotated[
         bool, typer.Option("--background", help="Seal full segments during the run.")
     ] = False,
-    keep: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            metavar="BYTES",
-            help="Seal segments and trim the log to this size during the run.",
-        ),
-    ] = None,
-    quick: Quick = False,
+    keep: options.Keep = None,
+    quick: options.Quick = False,
 ) -> None:
     """Measure the throughput and latency of one writer.
 
@@ -118,8 +85,8 @@ def read(
         int | None, typer.Option(metavar="BYTES", help="How much data to write and then read.")
     ] = None,
     tables: Annotated[bool, typer.Option("--tables", help="Measure only to_arrow.")] = False,
-    pairs: Pairs = None,
-    quick: Quick = False,
+    pairs: options.Pairs = None,
+    quick: options.Quick = False,
 ) -> None:
     """Measure how fast sealed segments are read, in each form that readers get."""
     from woodpecker.bench import read as bench
@@ -142,7 +109,7 @@ def read(
 def tail(
     run: Run,
     count: Annotated[int | None, typer.Option(min=1, help="The number of entries.")] = None,
-    quick: Quick = False,
+    quick: options.Quick = False,
 ) -> None:
     """Measure how soon an acknowledged entry reaches a reader that follows the log."""
     from woodpecker.bench import tail as bench
@@ -164,21 +131,14 @@ def mixed(
     catch_ups: Annotated[
         int, typer.Option(min=0, help="The number of readers that read a backlog.")
     ] = 1,
-    rate: Annotated[
-        float,
-        typer.Option(
-            min=1, help="The entries per second that all writers offer together (open loop)."
-        ),
-    ] = 2000,
+    rate: options.TotalRate = 2000,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
     volume: Annotated[
         int | None, typer.Option(metavar="BYTES", help="The size of the backlog.")
     ] = None,
     pairs: Annotated[int | None, typer.Option(min=1, help="The number of measurements.")] = None,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
-    ] = None,
-    quick: Quick = False,
+    seconds: options.Seconds = None,
+    quick: options.Quick = False,
 ) -> None:
     """Measure writers, following readers and backlog readers at the same time."""
     from woodpecker.bench import mixed as bench
@@ -200,12 +160,7 @@ def mixed(
 @measuring
 def open_(
     run: Run,
-    volume: Annotated[
-        int | None,
-        typer.Option(
-            metavar="BYTES", help="How much unsealed data the killed writer leaves behind."
-        ),
-    ] = None,
+    volume: options.Unsealed = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 16_384,
     flush_every: Annotated[
         int, typer.Option(help="The number of entries per block. 0 writes large blocks.")
@@ -213,7 +168,7 @@ def open_(
     repeats: Annotated[
         int | None, typer.Option(min=1, help="The number of writers to kill.")
     ] = None,
-    quick: Quick = False,
+    quick: options.Quick = False,
 ) -> None:
     """Measure how long it takes to take a log over from a killed writer."""
     from woodpecker.bench import reopen as bench
@@ -235,7 +190,7 @@ def many_logs(
     idle: Annotated[
         float | None, typer.Option(min=0.01, help="How many seconds to measure the idle logs.")
     ] = None,
-    quick: Quick = False,
+    quick: options.Quick = False,
 ) -> None:
     """Measure thousands of open logs, both idle and with one entry per second each."""
     from woodpecker.bench import many_logs as bench
@@ -249,13 +204,7 @@ def many_logs(
 @measuring
 def peers(
     run: Run,
-    peer: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="nats|redis|...",
-            help="The system to compare with. Can be repeated. [default: all that are installed]",
-        ),
-    ] = None,
+    peer: options.Peers = None,
     kafka: Annotated[
         str | None,
         typer.Option(metavar="HOST:PORT", help="Use this Kafka broker. [default: start one]"),
@@ -268,14 +217,10 @@ def peers(
         list[int] | None,
         typer.Option(metavar="N", help="The number of tasks that append concurrently."),
     ] = None,
-    rate: EntryRates = None,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="The number of measurements of each system.")
-    ] = None,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
-    ] = None,
-    quick: Quick = False,
+    rate: options.EntryRates = None,
+    pairs: options.Rounds = None,
+    seconds: options.Seconds = None,
+    quick: options.Quick = False,
 ) -> None:
     """Compare Woodpecker with other log systems on the same payloads and disk.
 
@@ -300,14 +245,6 @@ def peers(
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
-Transactions = Annotated[
-    bool,
-    typer.Option(
-        "--transactions", help="Measure transaction commits instead, including on a distant bucket."
-    ),
-]
-
-
 @app.command("kafka")
 @measuring
 def kafka(
@@ -315,39 +252,15 @@ def kafka(
     size: Annotated[
         list[int] | None, typer.Option(metavar="BYTES", help="The size of a message.")
     ] = None,
-    rate: MessageRates = None,
-    partitions: Annotated[
-        list[int] | None,
-        typer.Option(
-            min=1,
-            metavar="N",
-            help="Send keyed messages through this many partitions to a consumer group instead.",
-        ),
-    ] = None,
-    client: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="librdkafka|java", help="The client library for the keyed load. [default: both]"
-        ),
-    ] = None,
-    bootstrap: Annotated[
-        str | None,
-        typer.Option(
-            metavar="HOST:PORT",
-            help="Run the keyed load against this server. Its topics are not deleted afterwards.",
-        ),
-    ] = None,
-    peer: Annotated[
-        bool, typer.Option(help="Also run the keyed load against Apache Kafka.")
-    ] = True,
-    transactions: Transactions = False,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="The number of measurements of each system.")
-    ] = None,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
-    ] = None,
-    quick: Quick = False,
+    rate: options.MessageRates = None,
+    partitions: options.Partitions = None,
+    client: options.KafkaClient = None,
+    bootstrap: options.Bootstrap = None,
+    peer: options.WithPeer = True,
+    transactions: options.Transactions = False,
+    pairs: options.Rounds = None,
+    seconds: options.Seconds = None,
+    quick: options.Quick = False,
 ) -> None:
     """Compare Woodpecker with Apache Kafka, using Kafka's clients.
 
@@ -394,7 +307,7 @@ def kafka(
 @measuring
 def stream(
     run: Run,
-    rate: MessageRates = None,
+    rate: options.MessageRates = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of a message.")] = 1024,
     nats: Annotated[
         bool, typer.Option(help="Also measure NATS JetStream, if it is installed.")
@@ -402,13 +315,9 @@ def stream(
     channels: Annotated[
         int, typer.Option(min=0, help="At the end, create this many channels on 16 pchannels.")
     ] = 0,
-    pairs: Annotated[
-        int | None, typer.Option(min=1, help="The number of measurements of each system.")
-    ] = None,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
-    ] = None,
-    quick: Quick = False,
+    pairs: options.Rounds = None,
+    seconds: options.Seconds = None,
+    quick: options.Quick = False,
 ) -> None:
     """Measure channels from producer to consumer, compared with a plain log and NATS.
 
@@ -438,7 +347,7 @@ def console(
     seconds: Annotated[
         float | None, typer.Option(min=0.01, help="The duration of each part, in seconds.")
     ] = None,
-    quick: Quick = False,
+    quick: options.Quick = False,
 ) -> None:
     """Measure the load that the console puts on a service, with and without viewers."""
     from woodpecker.bench import console as bench
@@ -451,14 +360,11 @@ def console(
 @measuring
 def targets(
     run: Run,
-    pairs: Pairs = None,
+    pairs: options.Pairs = None,
     seconds: Annotated[
         float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
     ] = None,
-    only: Annotated[
-        list[str] | None,
-        typer.Option(metavar="PART", help="Measure only this part of the table. Can be repeated."),
-    ] = None,
+    only: options.Parts = None,
     megabytes: Annotated[
         int | None, typer.Option(min=16, help="The size of the backlog for the part catch_up.")
     ] = None,
@@ -495,12 +401,7 @@ def model(
     put_ms: Annotated[
         float, typer.Option(min=1, max=10_000, help="The median latency of a PUT.")
     ] = 100,
-    link: Annotated[
-        float | None,
-        typer.Option(
-            min=1, metavar="MB/S", help="The bandwidth to the bucket. [default: no limit]"
-        ),
-    ] = None,
+    link: options.Link = None,
     size: Annotated[
         int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="The size of an entry.")
     ] = 16_384,
@@ -532,12 +433,7 @@ def guard(
     baseline: Annotated[
         Path, typer.Option(metavar="FILE", help="The results of an earlier run with --update.")
     ],
-    store: Annotated[
-        str | None,
-        typer.Option(
-            metavar="DIR", help="The directory to run in. [default: a temporary directory]"
-        ),
-    ] = None,
+    store: options.GuardStore = None,
     update: Annotated[bool, typer.Option("--update", help="Write a new baseline.")] = False,
 ) -> None:
     """Compare performance with a baseline, to detect large regressions.

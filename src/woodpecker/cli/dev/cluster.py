@@ -16,6 +16,35 @@ if TYPE_CHECKING:
     from woodpecker.cli.dev.layout import Layout
     from woodpecker.cli.dev.processes import Child
 
+DataDirectory = Annotated[
+    Path,
+    typer.Option(
+        "--dir",
+        metavar="DIR",
+        help="The directory for data and logs. Using it again restarts the same cluster.",
+    ),
+]
+StreamingNodes = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=16,
+        metavar="N",
+        help="The number of streaming nodes. Two coordinators are started with them. "
+        "[default: none]",
+    ),
+]
+FirstPort = Annotated[
+    int | None,
+    typer.Option(
+        min=1024,
+        max=60_000,
+        metavar="P",
+        help="The first port. LogStore nodes listen from P, streaming nodes from P+20 and "
+        "coordinators from P+40. Each HTTP port is 100 higher. [default: free ports]",
+    ),
+]
+
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
@@ -31,38 +60,13 @@ def _group() -> None:
 
 def cluster(
     ctx: typer.Context,
-    directory: Annotated[
-        Path,
-        typer.Option(
-            "--dir",
-            metavar="DIR",
-            help="The directory for data and logs. Using it again restarts the same cluster.",
-        ),
-    ],
+    directory: DataDirectory,
     nodes: Annotated[
         int | None,
         typer.Option(min=2, max=16, metavar="N", help="The number of LogStore nodes. [default: 3]"),
     ] = None,
-    streaming: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            max=16,
-            metavar="N",
-            help="The number of streaming nodes. Two coordinators are started with them. "
-            "[default: none]",
-        ),
-    ] = None,
-    port: Annotated[
-        int | None,
-        typer.Option(
-            min=1024,
-            max=60_000,
-            metavar="P",
-            help="The first port. LogStore nodes listen from P, streaming nodes from P+20 and "
-            "coordinators from P+40. Each HTTP port is 100 higher. [default: free ports]",
-        ),
-    ] = None,
+    streaming: StreamingNodes = None,
+    port: FirstPort = None,
     etcd: Annotated[
         bool, typer.Option("--etcd", help="Keep metadata in etcd instead of a file in DIR.")
     ] = False,

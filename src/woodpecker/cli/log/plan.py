@@ -20,6 +20,27 @@ from woodpecker.errors import InvalidRequest
 LINGERS_MS = (0, 50, 250, 1000)
 PRICES, SPEEDS = Prices(), Speeds()
 
+Lingers = Annotated[
+    list[int] | None,
+    typer.Option(
+        parser=whole_milliseconds,
+        metavar="N",
+        help="Estimate mode object with this wait for fuller blocks. Can be repeated.",
+    ),
+]
+CostLimits = Annotated[
+    list[int] | None,
+    typer.Option(
+        metavar="N",
+        help="Estimate mode object with this monthly limit on the cost of PUTs, in dollars. "
+        "Can be repeated.",
+    ),
+]
+StoragePrice = Annotated[
+    float, typer.Option(min=0, help="Dollars per GiB and month in the bucket.")
+]
+DiskPrice = Annotated[float, typer.Option(min=0, help="Dollars per GiB and month on a disk.")]
+
 
 def parse_size(text: str, flag: str) -> float:
     """``20MB/s``, ``1KiB``, ``100``: bytes. Raises: InvalidRequest."""
@@ -42,30 +63,12 @@ def plan(
     ],
     entry: Annotated[str, typer.Option(metavar="SIZE", help="The size of an entry.")] = "1KiB",
     days: Annotated[float, typer.Option(min=0, help="How many days entries are kept.")] = 7.0,
-    linger_ms: Annotated[
-        list[int] | None,
-        typer.Option(
-            parser=whole_milliseconds,
-            metavar="N",
-            help="Estimate mode object with this wait for fuller blocks. Can be repeated.",
-        ),
-    ] = None,
-    max_cost_per_month: Annotated[
-        list[int] | None,
-        typer.Option(
-            metavar="N",
-            help="Estimate mode object with this monthly limit on the cost of PUTs, in dollars. "
-            "Can be repeated.",
-        ),
-    ] = None,
+    linger_ms: Lingers = None,
+    max_cost_per_month: CostLimits = None,
     put_price: PutPrice = PRICES.requests.puts,
     get_price: GetPrice = PRICES.requests.gets,
-    storage_price: Annotated[
-        float, typer.Option(min=0, help="Dollars per GiB and month in the bucket.")
-    ] = PRICES.storage,
-    disk_price: Annotated[
-        float, typer.Option(min=0, help="Dollars per GiB and month on a disk.")
-    ] = PRICES.disk,
+    storage_price: StoragePrice = PRICES.storage,
+    disk_price: DiskPrice = PRICES.disk,
     node_price: Annotated[
         float, typer.Option(min=0, help="Dollars per LogStore node and month.")
     ] = PRICES.node,

@@ -15,6 +15,40 @@ from woodpecker.cli.log.logs import Name
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
 
+Start = Annotated[
+    str,
+    typer.Option(
+        "--from",
+        metavar="POSITION",
+        help="Where to start: a seq, earliest, latest, -N (the last N entries), a time, an "
+        "age such as 1h, or cursor:NAME.",
+    ),
+]
+Stop = Annotated[
+    str | None,
+    typer.Option(
+        "--to",
+        metavar="Y",
+        help="Stop before this seq, time or age, or at the current end with tail.",
+    ),
+]
+OutputForm = Annotated[
+    Output,
+    typer.Option(
+        "--format",
+        help="lines, raw and hex print only payloads. jsonl adds the seq, headers and time. "
+        "parquet and arrow write a table.",
+    ),
+]
+LineTemplate = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TEXT",
+        help="Print each entry with this template instead of --format. %o is the seq, %t "
+        "the time and %v the payload.",
+    ),
+]
+
 
 def add_to(app: typer.Typer) -> None:
     """Register the command of this file."""
@@ -24,45 +58,16 @@ def add_to(app: typer.Typer) -> None:
 def read(
     ctx: typer.Context,
     name: Name,
-    start: Annotated[
-        str,
-        typer.Option(
-            "--from",
-            metavar="POSITION",
-            help="Where to start: a seq, earliest, latest, -N (the last N entries), a time, an "
-            "age such as 1h, or cursor:NAME.",
-        ),
-    ] = "earliest",
-    end: Annotated[
-        str | None,
-        typer.Option(
-            "--to",
-            metavar="Y",
-            help="Stop before this seq, time or age, or at the current end with tail.",
-        ),
-    ] = None,
+    start: Start = "earliest",
+    end: Stop = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Keep waiting for new entries.")
     ] = False,
-    shape: Annotated[
-        Output,
-        typer.Option(
-            "--format",
-            help="lines, raw and hex print only payloads. jsonl adds the seq, headers and time. "
-            "parquet and arrow write a table.",
-        ),
-    ] = Output.LINES,
+    shape: OutputForm = Output.LINES,
     limit: Annotated[
         int | None, typer.Option(min=0, metavar="N", help="Print at most N entries.")
     ] = None,
-    template: Annotated[
-        str | None,
-        typer.Option(
-            metavar="TEXT",
-            help="Print each entry with this template instead of --format. %o is the seq, %t "
-            "the time and %v the payload.",
-        ),
-    ] = None,
+    template: LineTemplate = None,
     payload: table_flags.Payload = None,
     schema: table_flags.Schema = None,
     errors: table_flags.Errors = None,
