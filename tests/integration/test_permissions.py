@@ -36,6 +36,7 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import (
     frames,
+    meter_requests,
     queue_requests,
     requests,
     share_requests,
@@ -297,6 +298,7 @@ GRPC = {
         NO_USER,
         fixed(share_requests.ConfigureShareGroup(pchannel="p0", group="g")),
     ),
+    "ListEnds": (NO_USER, fixed(meter_requests.ListEnds(pchannel="p0"))),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }
 

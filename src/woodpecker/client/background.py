@@ -18,7 +18,7 @@ from woodpecker.codec import keys, records
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
-from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
 from woodpecker.metadata.base import Lease
 from woodpecker.observability.names import Counter, Event
 from woodpecker.runtime.retry import delay_ms
@@ -194,6 +194,8 @@ class BackgroundWorker:
             attempts, self._env.runtime.random(), first_ms=1_000.0, limit_ms=RETRY_LIMIT_MS
         )
         self._env.observer.count(Counter.BACKGROUND_ERRORS, job="log")
+        if isinstance(error, Corrupt):
+            self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
         if known is None or known.text != str(error):
             _log.warning("background work on log %s failed, to be tried again: %s", name, error)
             self._env.observer.event(Event.BACKGROUND_FAILED, job="log", log=name, error=str(error))

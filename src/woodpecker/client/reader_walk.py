@@ -29,7 +29,7 @@ from woodpecker.core.reading import (
 )
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.observability.base import SILENT
-from woodpecker.observability.names import Counter, Gauge
+from woodpecker.observability.names import Counter, Event, Gauge
 from woodpecker.segments.base import BlockSource
 from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
@@ -92,6 +92,9 @@ class Walk:
                     await self._bear_loss(manifest, error)
                 except Unavailable as error:
                     await self._retries.back_off(error)
+        except Corrupt as error:
+            self._env.observer.event(Event.CORRUPT, log=self._name, where=error.where)
+            raise
         finally:
             self._env.levels.put(self, Gauge.OPEN_READERS, 0)
             await self._wait.close()

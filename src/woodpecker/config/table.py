@@ -189,6 +189,11 @@ _STREAMING = (
         None, 1, 1_000_000,
     ),
     _number(
+        "streaming.metrics_limit",
+        "how many topics, groups and subscriptions each metric names; the rest are summed, and 0 turns these metrics off",
+        STREAM_DEFAULTS.metrics_limit, 0, 10_000,
+    ),
+    _number(
         "streaming.direct_port",
         "a second port, where busy Python clients go around gRPC; 0: off (by default any free one, on loopback only)",
         None, 0, 65_535,

@@ -30,7 +30,7 @@ from woodpecker.core.keeping import (
 from woodpecker.core.manifest import End, Manifest, Segment
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.proofs import Proof
-from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
+from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.logstore.base import Holder
 from woodpecker.logstore.objects import ObjectDesk
 from woodpecker.logstore.schedule import Schedule
@@ -463,6 +463,8 @@ class NodeMaintenance:
         pause_ms = delay_ms(failures, chance, first_ms=RETRY_FIRST_MS, limit_ms=RETRY_LIMIT_MS)
         self._due.put(name, self._now_ms() + pause_ms)
         self._env.observer.count(Counter.BACKGROUND_ERRORS, job="seal")
+        if isinstance(error, Corrupt):
+            self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
         if failures == 1:
             _log.warning("log %s waits to be sealed: %s", name, error)
             self._env.observer.event(

@@ -62,7 +62,7 @@ class Counter(Name):
         "background_errors",
         "errors",
         ("job",),
-        "failed runs of a background job (seal, retention, gc, sweep, archive); each is tried again",
+        "failed runs of background work, such as sealing and archiving; each is tried again",
     )
     STREAM_PRODUCE_BATCHES = (
         "stream_produce_batches",
@@ -257,7 +257,13 @@ class Gauge(Name):
         "stream_assignments",
         "pchannels",
         ("state",),
-        "pchannels by state; of the leader",
+        "pchannels by state; the coordinator counts (un)assigned and assigning, nodes the others",
+    )
+    STREAM_UNASSIGNED = (
+        "stream_unassigned_pchannels",
+        "pchannels",
+        (),
+        "pchannels that no node serves; only the leading coordinator counts them",
     )
     STREAM_NODES = (
         "stream_nodes",
@@ -355,5 +361,13 @@ class Span(Name):
     VERIFY = "verify", "", ("log",), "walking the chain of a log"
     GC = "gc", "", ("log",), "deleting what nothing can need any more"
 
+
+# These series exist at 0 from the start, because Prometheus' `increase` misses a series' first value.
+KNOWN_LABELS: dict[Counter, tuple[str, ...]] = {
+    Counter.BACKGROUND_ERRORS: ("archive", "bug", "log", "seal", "tick"),
+    Counter.KAFKA_TXN_ENDED: ("committed", "aborted", "timed_out", "fenced"),
+    Counter.STREAM_TERM_CHANGES: ("opened", "released", "lost", "failed"),
+    Counter.STREAM_TXN_ABORTED: ("producer", "owner"),
+}
 
 FAMILIES: tuple[type[Name], ...] = (Counter, Gauge, Histogram, Event, Span)

@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 import prometheus_client as client
 
 from woodpecker.observability.base import Field
-from woodpecker.observability.names import Counter, Event, Gauge, Histogram, Span
+from woodpecker.observability.names import KNOWN_LABELS, Counter, Event, Gauge, Histogram, Span
 
 PREFIX = "woodpecker_"
 EVENTS = PREFIX + "events", "rare events by name"
@@ -71,6 +71,11 @@ class PrometheusObserver:
             }
         )
         self._events = client.Counter(*EVENTS, ("event",), registry=registry)
+        for event in Event:
+            self._events.labels(event=event.value)
+        for name, values in KNOWN_LABELS.items():
+            for value in values:
+                self._counts.of(name, {name.labels[0]: value})
 
     def count(self, name: Counter, n: int = 1, **labels: str) -> None:
         """Add to ``woodpecker_<name>_total``."""

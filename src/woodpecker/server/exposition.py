@@ -33,15 +33,20 @@ def of_workers(pages: Sequence[bytes | None]) -> bytes:
     lines = [
         line if line.startswith(b"#") else _labelled(line, b'worker="%d"' % number)
         for number, page in enumerate(pages, start=1)
-        for line in (page or b"").splitlines()
+        for line in _lines(page or b"")
     ]
     return tidy(b"\n".join(lines))
+
+
+def _lines(page: bytes) -> list[bytes]:
+    # A label may hold a carriage return, at which `splitlines` would cut.
+    return [line for line in page.split(b"\n") if line]
 
 
 def _families(page: bytes) -> dict[bytes, list[bytes]]:
     found: dict[bytes, dict[bytes, bytes]] = {}
     name = b""
-    for line in page.splitlines():
+    for line in _lines(page):
         head = _FAMILY.match(line)
         if head:
             name = head[1]

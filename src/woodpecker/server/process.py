@@ -27,6 +27,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.child import Child
+from woodpecker.server.disk_metrics import DiskCollector
 from woodpecker.server.exposition import joined, of_workers, tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
 from woodpecker.server.tally import Tally
@@ -305,6 +306,9 @@ class Process(Generic[Facts]):
         status, own = self.status(), CollectorRegistry()
         for role in self._roles:
             own.register(role.collector(status))
+        base = self.base
+        places = {"store": base.store, "metadata": base.metadata, "buffer": base.buffer}
+        own.register(DiskCollector(places))
 
         def make() -> Page:
             body = tidy(generate_latest(self.registry) + generate_latest(own))

@@ -14,7 +14,7 @@ from prometheus_client.utils import INF, floatToGoString
 from woodpecker.core.costs import price_of
 from woodpecker.observability.base import Field
 from woodpecker.observability.logging import LoggingObserver
-from woodpecker.observability.names import Counter, Event, Gauge, Histogram
+from woodpecker.observability.names import KNOWN_LABELS, Counter, Event, Gauge, Histogram
 from woodpecker.observability.prometheus import EVENTS, PREFIX
 
 Series = tuple[Any, ...]  # a name, then its labels as pairs
@@ -45,10 +45,13 @@ class Tally(LoggingObserver, Collector):
         self._created_s = created_s
         self._numbers: defaultdict[Series, float] = defaultdict(float)
         self._numbers.update({(name,): 0.0 for name in (*Counter, *Gauge) if not name.labels})
+        for name, values in KNOWN_LABELS.items():
+            self._numbers.update({(name, (name.labels[0], value)): 0.0 for value in values})
         self._spreads: dict[Series, _Spread] = {
             (name,): _Spread(name) for name in Histogram if not name.labels
         }
-        self._events: defaultdict[Event, int] = defaultdict(int)
+        self._events = dict.fromkeys(Event, 0)
+        self._last_corrupt: dict[str, Field] | None = None
 
     def count(self, name: Counter, n: int = 1, **labels: str) -> None:
         """Add to a counter."""
@@ -69,8 +72,13 @@ class Tally(LoggingObserver, Collector):
 
     def event(self, name: Event, **fields: Field) -> None:
         """Log it, and count it."""
-        super().event(name, **fields)
         self._events[name] += 1
+        if name is Event.CORRUPT:
+            # A consumer may ask for the same damaged bytes many times a second.
+            if fields == self._last_corrupt:
+                return
+            self._last_corrupt = fields
+        super().event(name, **fields)
 
     def spent(self) -> float:
         """Return what all requests to the object store have cost, in dollars at S3's prices."""

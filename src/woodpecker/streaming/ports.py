@@ -11,6 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from woodpecker.streaming import (
     frames,
+    meter_requests,
     queue_requests,
     requests,
     share_requests,
@@ -144,6 +145,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     txn_requests.WriteTxnMarkers,
     txn_requests.FindTxn,
     share_requests.ConfigureShareGroup,
+    meter_requests.ListEnds,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

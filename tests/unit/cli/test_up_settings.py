@@ -34,6 +34,7 @@ GIVEN = {
     "streaming.pchannels": "7",
     "streaming.linger_ms": "50",
     "streaming.workers": "2",
+    "streaming.metrics_limit": "0",
     "streaming.session_ttl_ms": "9000",
     "streaming.beat_ms": "500",
     "streaming.tail_bytes": "2000000",

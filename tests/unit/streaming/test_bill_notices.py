@@ -90,7 +90,7 @@ def test_a_limit_that_is_kept_needs_nobody_and_the_metrics_add_up_to_the_bill():
     costs = [
         family.samples[0].value
         for status in statuses
-        for family in StreamCollector(status, []).collect()
+        for family in StreamCollector(status, None).collect()
         if family.name == "woodpecker_stream_cost_per_month"
     ]
     assert sum(costs) == pytest.approx(state.bill.total, rel=0.1)

@@ -31,6 +31,7 @@ COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
     "streaming.direct_port", "streaming.kafka_client_certificates", "streaming.workers", *PACING,
+    "streaming.metrics_limit",
 )  # fmt: skip
 
 Kafka = Annotated[

@@ -33,6 +33,7 @@ FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
     "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
     "streaming.kafka_client_certificates", "streaming.pchannels", "streaming.workers", *PACING,
+    "streaming.metrics_limit",
 )  # fmt: skip
 NODE = "standalone"
 LOST = (

@@ -96,6 +96,10 @@ RULES = (
         lambda line: not line.setting("streaming.http"),
     ),
     Rule(
+        ("up", "node serve"), ("--metrics-limit",), "metrics are served at --http, which is not set",
+        lambda line: not line.setting("streaming.http"),
+    ),
+    Rule(
         _SERVERS, ("--client-certificates",), "certificates are asked for only with --tls-ca",
         lambda line: line["--client-certificates"] == "on" and not line.setting("tls_ca"),
     ),

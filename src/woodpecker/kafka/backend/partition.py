@@ -137,7 +137,7 @@ class LedPartition:
         needs_log = offset >= self._archived.end or await self._from_archive(found, pace)
         if needs_log and not await self._fetcher.at_tail(found) and not found.batches:
             await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
-        self._leader.counts.delivered(sum(batch.count for batch in found.batches))
+        self._leader.counts.delivered(self.vcid, sum(batch.count for batch in found.batches))
         found.finish()
         if not found.batches:
             self._leader.check_ownership_if_stale()

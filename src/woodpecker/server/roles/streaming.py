@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from prometheus_client import CollectorRegistry
 from prometheus_client.registry import Collector
 
 from woodpecker.app.streaming import HOW_TO_GET_GRPC, access_of, make_dialer
@@ -27,12 +28,13 @@ from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
+from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.process import ProcessBase
 from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.kafka import KafkaRole, near
 from woodpecker.server.roles.kafka_brokers import withdraw
-from woodpecker.server.roles.streaming_pages import StreamCollector, pchannels_of, status_of
+from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.roles.streaming_settings import (
     ProcessSettings,
     alone_with,
@@ -45,6 +47,7 @@ from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.coordinator.context import never
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.meters.service import Meters
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.standalone import settings_for
@@ -97,6 +100,7 @@ class StreamingRole:
         self._ready: Ready | None = None
         self._metadata: MetadataStore | None = None
         self._far: NearbyDialer | None = None
+        self._meters: Meters | None = None
         self.member: Member | None = None
 
     async def start(self, process: process.Process[Any]) -> None:
@@ -139,8 +143,7 @@ class StreamingRole:
         if settings.kafka is None:
             await self.withdraw_from_kafka(process)
         if member.node is not None:
-            watching = runtime.spawn(self._watch(member.node, process), "watch the name")
-            parts.callback(watching.cancel)
+            self._attend(member.node, self._stream, process)
         self.member = member
         url = store.environment.url
         _log.info("%s serves %s at %s", process.base.title, url, address)
@@ -157,6 +160,18 @@ class StreamingRole:
             pid=os.getpid(),
             workers=settings.workers,
         )
+
+    def _attend(
+        self, node: StreamingNode, stream: StreamSettings, process: process.Process[Any]
+    ) -> None:
+        """Start the tasks that watch the node's name and measure its topics."""
+        watching = process.runtime.spawn(self._watch(node, process), "watch the name")
+        process.parts.callback(watching.cancel)
+        if process.http and stream.metrics_limit:
+            env = self.environment("metrics")
+            process.parts.push_async_callback(env.dialer.close)
+            self._meters = Meters(node, env, stream)
+            process.parts.push_async_callback(self._meters.close)
 
     async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
         """Return the settings that suit the store, with this worker's part of the memory."""
@@ -284,7 +299,11 @@ class StreamingRole:
 
     def collector(self, status: dict[str, Any]) -> Collector:
         """Return the metrics of the coordinator and the node."""
-        return StreamCollector(status, [] if self.member is None else pchannels_of(self.member))
+        both = CollectorRegistry()
+        both.register(StreamCollector(status, self.member))
+        if self._meters is not None:
+            both.register(NamedCollector(self._meters))
+        return both
 
 
 class Process(process.Process[Ready]):

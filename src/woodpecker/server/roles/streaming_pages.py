@@ -1,7 +1,7 @@
 """Status and metrics of a member of the streaming service.
 
-Series are labelled by pchannel, whose number the operator chooses, and never by channel. That keeps
-the number of series bounded.
+These series are labelled by pchannel or member, whose numbers the operator chooses.
+``server/named_metrics.py`` has those that name topics.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from typing import Any
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.member import Member
 
@@ -36,6 +38,7 @@ PCHANNEL = {
     "done_bytes": "of an opening: read so far",
     "total_bytes": "of an opening: to be read",
 }
+DOWN, BLOCKED = "member_down", "dead_letters_blocked"
 ASSIGNMENTS = "pchannels that this node has been given, by what it does with them"
 
 
@@ -58,12 +61,25 @@ def pchannels_of(member: Member) -> list[PchannelStatus]:
     return [] if member.node is None else [owner.status for owner in member.node.owners.values()]
 
 
+def _down_by_name(membership: Membership) -> dict[str, bool]:
+    """Return which nodes are not live. One that was drained and then stopped has left on purpose."""
+    return {
+        name: membership.standing(name, node.record.incarnation) is not NodeHealth.LIVE
+        for name, node in membership.fleet.nodes.items()
+        if node.record.is_up or not node.record.draining
+    }
+
+
 class StreamCollector(Collector):
     """Turns one status snapshot into Prometheus metrics, for a single scrape."""
 
-    def __init__(self, status: dict[str, Any], pchannels: list[PchannelStatus]) -> None:
+    def __init__(self, status: dict[str, Any], member: Member | None) -> None:
         self._status = status
-        self._pchannels = pchannels
+        self._pchannels = [] if member is None else pchannels_of(member)
+        node, coordinator = member and member.node, member and member.coordinator
+        self._blocked = node.dead_letters.blocked() if node else 0
+        term = coordinator and coordinator.leadership
+        self._down = _down_by_name(term.membership) if term else {}
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Yield all metrics that have a value."""
@@ -71,8 +87,15 @@ class StreamCollector(Collector):
             value = self._status.get(name)
             if value is not None:
                 yield GaugeMetricFamily(PREFIX + name, meaning, value=float(value))
+        meaning = "1 if a member does not respond; only the leading coordinator reports this"
+        down = GaugeMetricFamily(PREFIX + DOWN, meaning, labels=("member",))
+        for name, is_down in self._down.items():
+            down.add_metric([name], is_down)
+        yield down
         if "node" not in self._status:
             return
+        meaning = "rejected messages that cannot be sent to their dead-letter channel"
+        yield GaugeMetricFamily(PREFIX + BLOCKED, meaning, value=self._blocked)
         states = GaugeMetricFamily(PREFIX + "assignments", ASSIGNMENTS, labels=("state",))
         for state, count in sorted(Counter(status.state for status in self._pchannels).items()):
             states.add_metric([state], count)

@@ -30,6 +30,7 @@ STREAM = (
     "tail_bytes",
     "linger_ms",
     "max_cost_per_month",
+    "metrics_limit",
 )
 
 

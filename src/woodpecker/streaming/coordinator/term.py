@@ -119,8 +119,11 @@ class CoordinatorTerm:
         gauge = self._context.observer.gauge
         gauge(Gauge.STREAM_LEADER, not is_over and self.may_decide())
         gauge(Gauge.STREAM_FOLLOWERS, self.publisher.streams)
+        states = self.assigner.states()
+        unassigned = states.total() - states[Assignment.ASSIGNED]
+        gauge(Gauge.STREAM_UNASSIGNED, 0 if is_over else unassigned)
         counts = (
-            (Gauge.STREAM_ASSIGNMENTS, "state", Assignment, self.assigner.states()),
+            (Gauge.STREAM_ASSIGNMENTS, "state", Assignment, states),
             (Gauge.STREAM_NODES, "standing", NodeHealth, self.membership.standings()),
             (Gauge.STREAM_BROADCASTS, "state", BROADCAST_STATES, self.broadcasts.states()),
         )

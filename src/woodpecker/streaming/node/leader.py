@@ -41,6 +41,7 @@ from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.cursor_positions import CursorPositions
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
@@ -120,10 +121,9 @@ class PchannelLeader:
         earliest: int,
         level: int = LEVEL,
     ) -> None:
-        settings, runtime = context.settings, context.runtime
+        settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
-        self.name = name
-        self.term = term
+        self.name, self.term = name, term
         self.log = log
         self.writer = writer
         self.runtime = runtime
@@ -142,17 +142,18 @@ class PchannelLeader:
             on_settled=self._settled,
             on_end=self._on_end,
         )
-        self.tail = context.budget.open(fold.next_seq, lambda: writer.visible)
-        self.runs = Runs(log, runtime, context.budget)
+        self.tail = budget.open(fold.next_seq, lambda: writer.visible)
+        self.runs = Runs(log, runtime, budget)
         self.archive = ArchiveStore(log, self.sequencer, runtime, settings, start)
-        self.slices = Slices(self.archive, fold, runtime, context.budget, self.prove)
+        self.counts = Counts(context.observer, name, self.runtime)
+        self.slices = Slices(self.archive, fold, runtime, budget, self.prove, self.counts.corrupt)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
         self.holds = HoldChanges()
+        self.cursor_positions = CursorPositions()
         self.listeners = TailListeners()
-        self.queues = Queues(self, context.budget, context.queue_load)
+        self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()
-        self.counts = Counts(context.observer, name, self.runtime)
         self.consumers = 0  # on all streams, including consumers that are still starting
         self.reading = 0  # consumers that read from the log instead of the tail buffer
         self.written_bytes = 0  # acknowledged since this leader started
@@ -453,7 +454,7 @@ class PchannelLeader:
             # The acknowledgement arrived after a shutdown that could not wait for it.
             return
         self.written_bytes += piece.size_bytes
-        self.counts.written(piece.meta.messages)
+        self.counts.written(piece.meta)
         self.index.add(piece.meta, piece.size_bytes)
         body = piece.meta.column.body
         if isinstance(body, Data):

@@ -14,12 +14,14 @@ from woodpecker import Client, Log, LogWriter
 from woodpecker.client.space import LogSpace
 from woodpecker.errors import (
     Conflict,
+    Corrupt,
     LogEnded,
     NotFound,
     NotWritten,
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.observability import names
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import PCHANNELS
@@ -225,6 +227,8 @@ class PchannelOwner:
                     return await self._check_ownership()
         except Broken as error:
             _log.error("%s cannot be opened: %s", self.name, error)
+            if isinstance(cause := error.__cause__, Corrupt):
+                self._context.observer.event(names.Event.CORRUPT, log=self.name, where=cause.where)
             return machine.Broke(reason=str(error))
         return None
 

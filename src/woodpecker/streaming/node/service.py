@@ -23,9 +23,11 @@ from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.meter_requests import ListEnds
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
+from woodpecker.streaming.node.meters.groups import list_ends
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
@@ -77,6 +79,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     requests.GetCommitted: committed,
     requests.Roll: roll,
     ConfigureShareGroup: configure_share_group,
+    ListEnds: list_ends,
 }
 
 
@@ -180,6 +183,11 @@ class StreamingNode:
     def quotas(self) -> Quotas:
         """The node's use of quotas, which Kafka's consumers add to."""
         return self._context.quotas
+
+    @property
+    def dead_letters(self) -> DeadLetters:
+        """The sender of the node's dead letters."""
+        return self._dead_letters
 
     @property
     def cost_per_month(self) -> float | None:

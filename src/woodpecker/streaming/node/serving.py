@@ -9,6 +9,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.cursor_positions import CursorPositions
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.runs import Runs
@@ -31,6 +32,7 @@ class Serving(Protocol):
     slices: Slices
     isolation: Isolation
     holds: HoldChanges
+    cursor_positions: CursorPositions
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

@@ -21,6 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from woodpecker.core.moved import mover
 from woodpecker.streaming import (
     frames,
+    meter_requests,
     queue_requests,
     requests,
     share_requests,
@@ -72,6 +73,7 @@ def _named() -> dict[str, type[Any]]:
             work_frames,
             requests,
             share_requests,
+            meter_requests,
             txn_requests,
         )
         for kind in vars(module).values()

@@ -258,6 +258,28 @@ class ShareGroupSettings(_message.Message):
     vcids: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class ListEndsRequest(_message.Message):
+    __slots__ = ("pchannel", "after")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    after: int
+    def __init__(self, pchannel: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
+
+class PartitionEnds(_message.Message):
+    __slots__ = ("vcids", "topics", "starts", "ends", "more")
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    STARTS_FIELD_NUMBER: _ClassVar[int]
+    ENDS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    topics: _containers.RepeatedScalarFieldContainer[str]
+    starts: _containers.RepeatedScalarFieldContainer[int]
+    ends: _containers.RepeatedScalarFieldContainer[int]
+    more: bool
+    def __init__(self, vcids: _Optional[_Iterable[int]] = ..., topics: _Optional[_Iterable[str]] = ..., starts: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., more: bool = ...) -> None: ...
+
 class AppendControlRequest(_message.Message):
     __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

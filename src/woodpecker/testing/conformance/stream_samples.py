@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming import frames, requests, share_requests, txn_requests
+from woodpecker.streaming import frames, meter_requests, requests, share_requests, txn_requests
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -384,6 +384,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             pchannel="p0", group="g", settings=(("a", "b"),), without=["c"]
         ),
         share_requests.ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
+    ),
+    (
+        meter_requests.ListEnds(pchannel="p0", after=4),
+        meter_requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),
     (

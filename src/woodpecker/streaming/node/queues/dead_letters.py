@@ -101,6 +101,15 @@ class DeadLetters:
             return ""
         return target.trouble or target.unreadable.get(queue, "")
 
+    def blocked(self) -> int:
+        """Return the number of dead letters in the queues that have trouble sending them."""
+        return sum(
+            queue.state.rejected.count
+            for target in self._targets.values()
+            for queue in target.queues
+            if queue.ended is None and (target.trouble or queue in target.unreadable)
+        )
+
     async def close(self) -> None:
         """Stop sending. The next leaders send whatever is unfinished."""
         self._is_closed = True

@@ -1,4 +1,4 @@
-"""Reports the metrics of a leader's queues. They are summed, because labels never name channels."""
+"""Reports the metrics of a leader's queues, summed over its log."""
 
 from __future__ import annotations
 

@@ -323,7 +323,7 @@ class Consumer:
     def _put(self, outgoing: OutgoingBatch) -> None:
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
-        self._serving.counts.delivered(outgoing.count)
+        self._serving.counts.delivered(self.vcid, outgoing.count)
         self._outbox.put(outgoing.frame(self.number), outgoing.cost_bytes)
 
     # --- reading the log ---

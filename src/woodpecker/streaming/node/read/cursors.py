@@ -68,7 +68,7 @@ async def _attach(
         )
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
-        if wanted == found or await _write(serving, request.vcid, cursor, wanted):
+        if wanted == found or await _write(serving, request, cursor, wanted):
             return _state(request, wanted)
     raise _contended(name)
 
@@ -99,7 +99,7 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
             raise Refused(wanted)
         hold = serving.holds.placing(request.vcid, wanted.done.seq)
         with hold if request.reset else nullcontext():
-            if wanted == found or await _write(serving, request.vcid, cursor, wanted):
+            if wanted == found or await _write(serving, request, cursor, wanted):
                 return _state(request, wanted)
     raise _contended(request.cursor)
 
@@ -122,6 +122,9 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     except Refused as error:
         if error.refusal.kind is not ErrorCode.NOT_FOUND:
             raise
+    finally:
+        serving.cursor_positions.changes += 1
+    serving.cursor_positions.put((request.vcid, request.cursor), None)
     if request.vcid in serving.sequencer.fold.vchannels:
         serving.holds.changed.add(request.vcid)
     return requests.Done()
@@ -159,7 +162,7 @@ async def _find(log: Log, request: _Named) -> Cursor:
         raise Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text)) from error
 
 
-async def _write(serving: Serving, vcid: int, cursor: Cursor, wanted: CursorRecord) -> bool:
+async def _write(serving: Serving, request: _Named, cursor: Cursor, wanted: CursorRecord) -> bool:
     """Write the record, or return False if somebody else changed the cursor first."""
     data, position = encode_cursor(wanted), wanted.low
     if is_archived(serving.sequencer.fold):
@@ -169,7 +172,9 @@ async def _write(serving: Serving, vcid: int, cursor: Cursor, wanted: CursorReco
     except Conflict:
         return False
     finally:
-        serving.holds.changed.add(vcid)
+        serving.holds.changed.add(request.vcid)
+        serving.cursor_positions.changes += 1
+    serving.cursor_positions.put((request.vcid, request.cursor), wanted.done)
     return True
 
 
@@ -187,6 +192,19 @@ def vcid_of(cursor_name: str) -> int | None:
     """Return the channel of a subscription, or None if the cursor is not a subscription."""
     vcid, _, name = cursor_name.partition(".")
     return int(vcid) if name and vcid.isdecimal() else None
+
+
+async def reload_positions(serving: Serving) -> int | None:
+    """Read all cursors into ``cursor_positions``, and return the lowest seq that one still needs.
+
+    Raises: WoodpeckerError.
+    """
+    with serving.cursor_positions.reloading() as stored:
+        cursors = await serving.log.cursors()
+        for cursor in cursors:
+            if (vcid := vcid_of(cursor.name)) is not None:
+                stored[vcid, cursor.name.partition(".")[2]] = _record_of(cursor).done
+    return min(map(done_seq_of, cursors), default=None)
 
 
 def done_seq_of(cursor: Cursor) -> int:

@@ -103,6 +103,7 @@ class Slices:
 
     Args:
         prove: confirms that the leader still owns the log, or raises Refused.
+        on_corrupt: is told of each damaged or missing slice that a reader meets.
 
     Attributes:
         size_bytes: the memory of all streams, which counts against the node's budget.
@@ -116,6 +117,7 @@ class Slices:
         runtime: Runtime,
         budget: TailBudget,
         prove: Callable[[], Awaitable[None]],
+        on_corrupt: Callable[[Corrupt], None],
     ) -> None:
         self.size_bytes = 0
         self.read_bytes: Counter[int] = Counter()
@@ -124,6 +126,7 @@ class Slices:
         self._runtime = runtime
         self._budget = budget
         self._prove = prove
+        self._on_corrupt = on_corrupt
         self._number = budget.join(self)
         self._streams: dict[_Stream, None] = {}  # least recently used first
         self._by_vcid: dict[int, list[_Stream]] = {}
@@ -180,8 +183,10 @@ class Slices:
             return await self._search(stream, waits=waits)
         except _NotYet:
             return None
-        except BaseException:
+        except BaseException as error:
             self._drop(stream)
+            if isinstance(error, Corrupt):
+                self._on_corrupt(error)
             raise
         finally:
             stream.is_busy = False

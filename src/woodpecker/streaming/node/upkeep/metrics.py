@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import logging
 from collections import Counter as Tally
+from collections import defaultdict
 from collections.abc import Mapping
+from dataclasses import dataclass
 
+from woodpecker.errors import Corrupt
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.observability.names import Counter, Gauge, Histogram
+from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
@@ -22,10 +26,22 @@ _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
 _log = logging.getLogger("woodpecker.streaming")
 
 
+@dataclass(slots=True)
+class Traffic:
+    """What was written to one channel and delivered from it."""
+
+    messages: int = 0
+    size_bytes: int = 0
+    delivered: int = 0
+
+
 class Counts:
     """Collects a leader's counters and passes them to the observer.
 
     The hot path only adds to plain integers, and ``tell`` flushes them once a second.
+
+    Attributes:
+        end_seqs: by vcid, the seq after the newest messages that this leader has written.
     """
 
     def __init__(self, observer: Observer, pchannel: str, runtime: Runtime) -> None:
@@ -35,6 +51,8 @@ class Counts:
         self._pchannel = pchannel
         self._batches = self._bytes = self._repeats = self._delivered = 0
         self._messages = 0
+        self._traffic = defaultdict[int, Traffic](Traffic)
+        self.end_seqs: dict[int, int] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
@@ -46,17 +64,35 @@ class Counts:
         if not self.is_silent:
             self._observer.observe(Histogram.STREAM_ACK, took_ms)
 
-    def written(self, messages: int) -> None:
-        """Count messages that have become durable."""
-        self._messages += messages
+    def written(self, meta: BatchMeta) -> None:
+        """Count a batch that has become durable."""
+        messages, column = meta.messages, meta.column
+        # The commit of a transaction delivers messages, even if it holds none.
+        if messages or type(column.body) is Data:
+            self._messages += messages
+            self.end_seqs[column.vcid] = meta.end
+            traffic = self._traffic[column.vcid]
+            traffic.messages += messages
+            traffic.size_bytes += meta.size_bytes
 
     def repeat(self) -> None:
         """Count a duplicate batch."""
         self._repeats += 1
 
-    def delivered(self, messages: int) -> None:
+    def delivered(self, vcid: int, messages: int) -> None:
         """Count messages that were sent to a consumer."""
-        self._delivered += messages
+        if messages:
+            self._delivered += messages
+            self._traffic[vcid].delivered += messages
+
+    def take_traffic(self) -> Mapping[int, Traffic]:
+        """Return the traffic by vcid since the last call."""
+        taken, self._traffic = self._traffic, defaultdict(Traffic)
+        return taken
+
+    def corrupt(self, error: Corrupt) -> None:
+        """Report stored bytes that have failed their checks."""
+        self._observer.event(Event.CORRUPT, log=self._pchannel, where=error.where)
 
     def refused(self, refusal: Refusal) -> None:
         """Count a refused batch by its error code, and log a full table once a minute."""

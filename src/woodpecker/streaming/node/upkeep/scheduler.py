@@ -18,7 +18,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
-from woodpecker.streaming.node.read.cursors import done_seq_of
+from woodpecker.streaming.node.read.cursors import reload_positions
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
     sweep_checkpoints,
@@ -30,6 +30,7 @@ from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_o
 
 LOOK_MS = 1000.0
 LAG_MS = 5 * 60_000.0  # cursor lag is measured rarely, because it reads every cursor from the store
+LAG_RETRY_MS = 30_000.0
 LARGE_CHECKPOINT_BYTES = 1 << 20
 LOG_PER_CHECKPOINT = 16  # between large checkpoints, the log grows by this many times their size
 
@@ -150,15 +151,18 @@ class Upkeep:
                 self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
     async def _measure_cursors(self) -> None:
-        leader = self._leader
+        """Read the cursors at first, and later only if the log or a subscription has changed."""
+        leader, measured = self._leader, (-1, -1)
         while True:
+            state = leader.sequencer.acked, leader.cursor_positions.changes
             try:
-                cursors = await leader.log.cursors()
-                tail = leader.sequencer.acked
-                self._cursor_lag = max((tail - done_seq_of(each) for each in cursors), default=0)
+                if state != measured:
+                    lowest = await reload_positions(leader)
+                    self._cursor_lag = 0 if lowest is None else leader.sequencer.acked - lowest
+                    measured = state
             except WoodpeckerError as error:
-                _log.warning("%s: how far cursors are behind is not known: %s", leader.name, error)
-            await leader.runtime.sleep_ms(LAG_MS)
+                _log.warning("%s: cannot measure the lag of subscriptions: %s", leader.name, error)
+            await leader.runtime.sleep_ms(LAG_MS if state == measured else LAG_RETRY_MS)
 
     def _show(self) -> None:
         leader = self._leader

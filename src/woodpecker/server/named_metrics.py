@@ -1,0 +1,57 @@
+"""The metrics whose labels name topics, consumer groups and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from woodpecker.observability.prometheus import PREFIX
+from woodpecker.streaming.node.meters.board import summed
+from woodpecker.streaming.node.meters.service import Meters
+
+# The help text and the labels of each metric.
+GAUGES = {
+    "topic_size_bytes": ("size of the stored messages in the partitions led here", ("topic",)),
+    "kafka_group_lag_messages": (
+        "offsets between a consumer group's commits and the end of the topic",
+        ("group", "topic"),
+    ),
+    "subscription_lag_messages": (
+        "messages that a subscription has not acknowledged, in the partitions led here",
+        ("subscription", "topic", "kind"),
+    ),
+}
+# These are in the order of ``Totals``.
+COUNTERS = {
+    "topic_messages": "messages written to the partitions led here",
+    "topic_bytes": "bytes written to the partitions led here",
+    "topic_delivered_messages": "messages sent to consumers from the partitions led here",
+}
+MISSING_LOGS = "kafka_group_lag_missing_logs"
+
+
+class NamedCollector(Collector):
+    """The meters' results for one scrape. Create it on the event loop, and collect in any thread."""
+
+    def __init__(self, meters: Meters) -> None:
+        boards = (meters.topics.sizes, meters.groups.lags, meters.subscriptions.lags)
+        self._gauges = [(board.current(), board.named) for board in boards]
+        self._totals = meters.topics.totals
+        self._missing_logs = meters.groups.missing_logs
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield all families."""
+        for (name, (meaning, labels)), found in zip(GAUGES.items(), self._gauges, strict=True):
+            gauge = GaugeMetricFamily(PREFIX + name, meaning, labels=labels)
+            for values, value in summed(*found).items():
+                gauge.add_metric(values, value)
+            yield gauge
+        for column, (name, meaning) in enumerate(COUNTERS.items()):
+            counter = CounterMetricFamily(PREFIX + name, meaning, labels=("topic",))
+            for values, totals in self._totals.items():
+                counter.add_metric(values, totals[column])
+            yield counter
+        meaning = "logs whose leaders did not answer, so that the lag of groups may be too low"
+        yield GaugeMetricFamily(PREFIX + MISSING_LOGS, meaning, self._missing_logs)

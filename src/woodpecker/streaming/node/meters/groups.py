@@ -1,0 +1,126 @@
+"""Measures the lag of Kafka's consumer groups.
+
+A group's offsets lie in one log and its partitions in any. The node that has the offsets asks all
+leaders where their partitions end, so exactly one node reports a group, with or without consumers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.meter_requests import ListEnds, PartitionEnds
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
+from woodpecker.streaming.node.meters.topics import topic_of
+
+CHANNELS_A_PAGE = 1_000
+LOGS_AT_ONCE = 16
+ANSWER_MS = 2_000
+
+_Partition = tuple[str, int, int]  # its topic, start and end
+
+
+async def list_ends(leader: PchannelLeader, request: ListEnds) -> PartitionEnds:
+    """Answer with one page of the log's channels."""
+    fold = leader.sequencer.fold
+    following = sorted([vcid for vcid in fold.offsets if vcid > request.after])
+    vcids = following[:CHANNELS_A_PAGE]
+    return PartitionEnds(
+        vcids=vcids,
+        topics=[topic_of(fold.vchannels[vcid].name) for vcid in vcids],
+        starts=[_start_of(fold, vcid) for vcid in vcids],
+        ends=[fold.offsets[vcid].next for vcid in vcids],
+        more=len(following) > len(vcids),
+    )
+
+
+def _start_of(fold: Fold, vcid: int) -> int:
+    """Return the first offset that is kept, as far as the fold knows it without a read."""
+    archive = fold.archives.of(vcid)
+    archived = archive.slices[0].first_offset if archive.slices else archive.end_offset
+    return max(fold.offsets[vcid].start, archived)
+
+
+class GroupMeter:
+    """Measures the groups that one node coordinates, by group and topic.
+
+    Args:
+        env: reaches the other members. Its routing is started when the first group is seen.
+
+    Attributes:
+        missing_logs: how many logs did not answer in the last round. Their last answers are used.
+    """
+
+    def __init__(self, limit: int, env: Environment) -> None:
+        self.lags = Board(limit, env.runtime)
+        self.missing_logs = 0
+        self._env = replace(env, timeout_ms=ANSWER_MS)
+        self._turns = Turns(env.runtime)
+        self._is_following = False
+        self._pages: dict[str, Sequence[PartitionEnds]] = {}  # by pchannel
+
+    async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
+        """Take new readings."""
+        homes = [
+            leader
+            for leader in leaders
+            if any(group.offsets for group in leader.sequencer.fold.groups.values())
+        ]
+        if homes and not self._is_following:
+            self._is_following = True
+            self._env.routing.start()
+        pchannels = list(self._env.routing.map.entries) if homes else []
+        answered = await in_waves(self._ask, pchannels, LOGS_AT_ONCE)
+        self.missing_logs = sum(not one for one in answered)
+        self._pages = {name: self._pages.get(name, ()) for name in pchannels}
+        partitions, kept = await self._partitions()
+        await self.lags.publish({one: await self._lags_in(one, partitions, kept) for one in homes})
+
+    async def _ask(self, pchannel: str) -> bool:
+        """Refresh what is known of a log, and return whether its leader answered."""
+        if self._env.routing.owner(pchannel) is None:
+            return False
+        pages: list[PartitionEnds] = []
+        try:
+            while not pages or pages[-1].more:
+                request = ListEnds(pchannel=pchannel, after=pages[-1].vcids[-1] if pages else 0)
+                pages.append(await ask_owner(self._env, pchannel, request, "measure lag"))
+        except WoodpeckerError:
+            # The leader is unreachable, or too old to know the request.
+            return False
+        self._pages[pchannel] = pages
+        return True
+
+    async def _partitions(self) -> tuple[Mapping[int, _Partition], Mapping[str, int]]:
+        """Return all partitions by vcid, and the number of offsets that each topic keeps."""
+        partitions, kept = dict[int, _Partition](), Counter[str]()
+        for page in [page for pages in self._pages.values() for page in pages]:
+            columns = zip(page.vcids, page.topics, page.starts, page.ends, strict=True)
+            for vcid, topic, start, end in columns:
+                partitions[vcid] = topic, start, end
+                kept[topic] += end - start
+            await self._turns.step(len(page.vcids))
+        return partitions, kept
+
+    async def _lags_in(
+        self, leader: PchannelLeader, partitions: Mapping[int, _Partition], kept: Mapping[str, int]
+    ) -> Counter[Labels]:
+        """Subtract what each group has read from its topics. A partition without a commit is unread."""
+        lags = Counter[Labels]()
+        for name, group in dict(leader.sequencer.fold.groups).items():
+            read = Counter[str]()
+            for vcid, committed in group.offsets:
+                if vcid in partitions:
+                    topic, start, end = partitions[vcid]
+                    read[topic] += min(max(committed.offset, start), end) - start
+                await self._turns.step()
+            for topic, count in read.items():
+                lags[name[:NAME_MAX_CHARS], topic] += kept[topic] - count
+        return lags

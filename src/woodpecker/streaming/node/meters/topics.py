@@ -1,0 +1,71 @@
+"""Measures the size and the throughput of topics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.expiry import occupied_bytes
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.meters.board import OTHERS, Board, Labels, Turns, shown_as
+from woodpecker.streaming.node.upkeep.metrics import Traffic
+
+Totals = tuple[int, int, int]  # messages written, their bytes, and messages delivered
+_NOTHING = (0, 0, 0)
+
+
+def topic_of(channel: str) -> str:
+    """Return the topic under which a channel is counted.
+
+    An ordinary channel named ``db:5432`` is counted under ``db``. Only its record tells it from a
+    partition, and reading that would cost a request to the store for each channel.
+    """
+    return possible_topic(channel) or channel
+
+
+class TopicMeter:
+    """Measures the partitions that one node leads. The largest topics are named.
+
+    Attributes:
+        totals: the counters. Traffic is added under the labels that its topic has at the time, so
+            no counter ever falls. Each round replaces the mapping.
+    """
+
+    def __init__(self, limit: int, runtime: Runtime) -> None:
+        self.sizes = Board(limit, runtime)
+        self.totals: Mapping[Labels, Totals] = {}
+        self._turns = Turns(runtime)
+        self._leaders: Sequence[PchannelLeader] = ()
+
+    async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
+        """Take new readings."""
+        await self.sizes.publish({leader: await self._sizes_in(leader) for leader in leaders})
+        named = self.sizes.named
+        others: Labels = (OTHERS,)
+        totals = {name: self.totals.get(name, _NOTHING) for name in (*named, others)}
+        # The leaders of the last round may have had traffic before they stopped.
+        for leader in dict.fromkeys((*self._leaders, *leaders)):
+            for vcid, traffic in leader.counts.take_traffic().items():
+                channel = leader.sequencer.fold.vchannels.get(vcid)
+                name = others if channel is None else shown_as((topic_of(channel.name),), named)
+                totals[name] = _plus(totals[name], traffic)
+                await self._turns.step()
+        self.totals, self._leaders = totals, leaders
+
+    async def _sizes_in(self, leader: PchannelLeader) -> Counter[Labels]:
+        fold, sizes = leader.sequencer.fold, Counter[Labels]()
+        for vcid, channel in dict(fold.vchannels).items():
+            sizes[topic_of(channel.name),] += occupied_bytes(fold, vcid, earliest=leader.earliest)
+            await self._turns.step()
+        return sizes
+
+
+def _plus(totals: Totals, traffic: Traffic) -> Totals:
+    messages, size_bytes, delivered = totals
+    return (
+        messages + traffic.messages,
+        size_bytes + traffic.size_bytes,
+        delivered + traffic.delivered,
+    )
