@@ -1,50 +1,137 @@
-# Rules for Prometheus; what each means, and where to look: docs/monitoring.md
+# Alerting rules for Prometheus. docs/monitoring.md says what each alert means and what to do.
 groups:
   - name: woodpecker
     rules:
+      # --- members ---
+
+      # The coordinator reports this, so it also fires if service discovery drops the dead target.
+      - alert: WoodpeckerMemberDown
+        expr: max by (job, member) (woodpecker_stream_member_down) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.member }} is down"
+      - alert: WoodpeckerTargetDown
+        expr: up{job=~"woodpecker.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+      # The second line finds a cluster that has vanished while Prometheus still scrapes another.
       - alert: WoodpeckerNobodyLeads
-        expr: max(woodpecker_stream_leader) < 1 or absent(woodpecker_stream_leader)
+        expr: |
+          max by (job) (woodpecker_stream_leader) < 1
+          or (group by (job) (last_over_time(woodpecker_stream_leader[1h])) unless on (job) woodpecker_stream_leader)
+          or (absent(woodpecker_stream_leader) unless on () last_over_time(woodpecker_stream_leader[1h]))
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No member leads, so channels cannot be created or moved
+          summary: No coordinator leads the cluster, or no member can be scraped
       - alert: WoodpeckerMemberNotReady
-        expr: woodpecker_stream_ready == 0
+        expr: min by (job, instance) (woodpecker_stream_ready) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not take part"
+          summary: "{{ $labels.instance }} is running but not ready"
+      - alert: WoodpeckerLogsNotServed
+        expr: sum by (job) (woodpecker_stream_unassigned_pchannels) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} logs have no leader, so their partitions are unavailable"
+      - alert: WoodpeckerProducersWait
+        expr: max by (job, instance, pchannel) (woodpecker_stream_rate_state) >= 2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Log {{ $labels.pchannel }} on {{ $labels.instance }} accepts no writes"
+
+      # --- storage ---
+
+      # `increase` misses what a process has found before it is scraped for the first time.
+      - alert: WoodpeckerCorruption
+        expr: |
+          sum by (job, instance) (
+            increase(woodpecker_events_total{event="corrupt"}[1h]) > 0
+            or (woodpecker_events_total{event="corrupt"} > 0 unless woodpecker_events_total{event="corrupt"} offset 1h > 0)
+          )
+          or sum by (job, instance) (woodpecker_stream_archive_damaged_slices) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has read data that is damaged or missing"
+      - alert: WoodpeckerDiskFills
+        expr: |
+          max by (job, instance, use) (
+            woodpecker_disk_used_bytes / (woodpecker_disk_used_bytes + woodpecker_disk_free_bytes)
+          ) > 0.85
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.use }} disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+      - alert: WoodpeckerJournalFills
+        expr: woodpecker_logstore_pressure > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The journal of {{ $labels.instance }} is running out of space"
       - alert: WoodpeckerJournalOutOfTouch
         expr: woodpecker_logstore_beat_age_ms > 30000
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The journal of {{ $labels.instance }} cannot reach the metadata store"
-      - alert: WoodpeckerJournalFills
-        expr: woodpecker_logstore_pressure > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "The disk of {{ $labels.instance }} fills up: segments are not sealed"
-      - alert: WoodpeckerCorruption
-        expr: increase(woodpecker_events_total{event="corrupt"}[10m]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} has read bytes that fail their checks: woodpecker log verify"
       - alert: WoodpeckerUpkeepFails
-        expr: increase(woodpecker_background_errors_total[30m]) > 10
+        expr: sum by (job, instance) (increase(woodpecker_background_errors_total[30m])) > 10
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot seal, trim or remove; its log says why"
-      - alert: WoodpeckerProducersWait
-        expr: max by (instance, pchannel) (woodpecker_stream_rate_state) >= 2
-        for: 1m
+          summary: "Background work keeps failing on {{ $labels.instance }}"
+      - alert: WoodpeckerArchiveFallsBehind
+        expr: max by (job, pchannel) (woodpecker_stream_archive_lag_ms) > 900000
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Producers on {{ $labels.pchannel }} are told to wait"
+          summary: "Archiving of log {{ $labels.pchannel }} is more than 15 minutes late"
+
+      # --- consumers ---
+
+      - record: woodpecker:kafka_group_lag_messages:sum
+        expr: sum by (job, group, topic) (woodpecker_kafka_group_lag_messages)
+      - record: woodpecker:subscription_lag_messages:sum
+        expr: sum by (job, subscription, topic) (woodpecker_subscription_lag_messages)
+      - record: woodpecker:topic_messages:rate
+        expr: sum by (job, topic) (rate(woodpecker_topic_messages_total[5m]))
+
+      # Lag swings between commits, so its recent low must lie above its earlier high. It also rises
+      # with the traffic, so it must amount to more than 60 seconds of the topic's messages.
+      - alert: WoodpeckerGroupLagGrows
+        expr: |
+          min_over_time(woodpecker:kafka_group_lag_messages:sum[5m])
+            > max_over_time(woodpecker:kafka_group_lag_messages:sum[5m] offset 10m)
+          unless woodpecker:kafka_group_lag_messages:sum
+            < on (job, topic) group_left () 60 * woodpecker:topic_messages:rate
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} keeps falling behind on {{ $labels.topic }}"
+      - alert: WoodpeckerSubscriptionLagGrows
+        expr: |
+          min_over_time(woodpecker:subscription_lag_messages:sum[5m])
+            > max_over_time(woodpecker:subscription_lag_messages:sum[5m] offset 10m)
+          unless woodpecker:subscription_lag_messages:sum
+            < on (job, topic) group_left () 60 * woodpecker:topic_messages:rate
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} keeps falling behind on {{ $labels.topic }}"
       - alert: WoodpeckerTransactionStaysOpen
-        expr: max by (instance, pchannel) (woodpecker_kafka_txn_oldest_ms) > 900000
+        expr: max by (job, pchannel) (woodpecker_kafka_txn_oldest_ms) > 900000
         labels: {severity: warning}
         annotations:
-          summary: "Readers of {{ $labels.pchannel }} wait for a Kafka transaction: woodpecker transaction list"
+          summary: "A Kafka transaction in log {{ $labels.pchannel }} has been open for more than 15 minutes"
+      - alert: WoodpeckerDeadLettersBlocked
+        expr: sum by (job, instance) (woodpecker_stream_dead_letters_blocked) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot send {{ $value }} dead letters"

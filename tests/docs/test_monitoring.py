@@ -1,4 +1,4 @@
-"""docs/monitoring.md: its program runs, and every metric that it names is one that a process shows."""
+"""docs/monitoring.md: its program runs, and it agrees with the metrics and the shipped alerts."""
 
 from __future__ import annotations
 
@@ -12,22 +12,53 @@ from tests.docs import pages
 
 from woodpecker.logstore import metrics
 from woodpecker.observability.names import Counter, Gauge, Histogram
-from woodpecker.server.roles.streaming_pages import MEMBER, PCHANNEL
+from woodpecker.server import named_metrics
+from woodpecker.server.disk_metrics import FREE, USED
+from woodpecker.server.roles.streaming_pages import BLOCKED, DOWN, MEMBER, PCHANNEL
+from woodpecker.streaming.settings import DEFAULTS
 
 PAGE = "docs/monitoring.md"
+RULES = "deploy/monitoring/alerts.yaml"
 
 
-def test_named_metrics_exist() -> None:
-    known = {
-        "woodpecker_events_total",
-        *(f"woodpecker_{name}_total" for name in Counter),
-        *(f"woodpecker_{name}" for name in (*Gauge, *Histogram)),
+def known_metrics() -> set[str]:
+    gauges = (*Gauge, *named_metrics.GAUGES, named_metrics.MISSING_LOGS, USED, FREE)
+    return {
+        *(f"woodpecker_{name}_total" for name in (*Counter, *named_metrics.COUNTERS, "events")),
+        *(f"woodpecker_{name}" for name in (*gauges, *Histogram, "kafka_connections")),
+        *(f"woodpecker_{name}_bucket" for name in Histogram),
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
-        *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL)),
+        *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
     }
-    named = set(re.findall(r"\bwoodpecker_\w+", (pages.ROOT / PAGE).read_text(encoding="utf-8")))
-    assert len(named) > 20
-    assert named <= known
+
+
+def text_of(path: str) -> str:
+    return (pages.ROOT / path).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("path", [PAGE, RULES, "deploy/monitoring/dashboard.json"])
+def test_named_metrics_exist(path: str) -> None:
+    named = set(re.findall(r"\bwoodpecker_\w+", text_of(path)))
+    assert len(named) > 10
+    assert named - known_metrics() == set()
+
+
+def test_the_page_and_the_rules_have_the_same_alerts() -> None:
+    rules = []
+    for rule in text_of(RULES).split("- alert: ")[1:]:
+        delay = re.findall(r"^ +for: (\w+)$", rule, re.MULTILINE) or ["none"]
+        rules.append((rule.split()[0], *re.findall(r"severity: (\w+)", rule), *delay))
+    page = text_of(PAGE)
+    assert (
+        re.findall(r"^\| \[(Woodpecker\w+)\]\S+ \| (\w+) \| (\w+) \|", page, re.MULTILINE) == rules
+    )
+    assert re.findall(r"^### (Woodpecker\w+)$", page, re.MULTILINE) == [one[0] for one in rules]
+
+
+def test_the_page_states_the_bound_on_series() -> None:
+    families = len(named_metrics.GAUGES) + len(named_metrics.COUNTERS)
+    most = families * (DEFAULTS.metrics_limit + 1)
+    assert f"{families} × (N + 1) series in each process, which is {most:,}" in text_of(PAGE)  # noqa: RUF001  the page's sign
 
 
 def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,178 @@
+"""The shipped alerts, run by `promtool test rules` on series with one sample a minute."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+
+import pytest
+from tests.docs.pages import ROOT
+from tests.integration.cluster_kit import clean_env
+
+MONITORING = ROOT / "deploy" / "monitoring"
+pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="apt install prometheus")
+
+
+def on(instance, name, **labels):
+    pairs = {"job": "woodpecker", "instance": instance, **labels}
+    prefix = "" if name == "up" else "woodpecker_"
+    return prefix + name + "{" + ",".join(f'{k}="{v}"' for k, v in pairs.items()) + "}"
+
+
+def between(first, end, value, usual=0):
+    """Values that are ``value`` from the minute ``first`` until before the minute ``end``."""
+    return [value if first <= minute < end else usual for minute in range(121)]
+
+
+def always(value):
+    return between(0, 0, value, value)
+
+
+def rising(step, first=0, end=121):
+    return [step * (minute - first) if first <= minute < end else 0 for minute in range(121)]
+
+
+def away(first, end, usual):
+    """Prometheus marks a series as stale when its target fails or is dropped."""
+    values = between(first, end, "_", usual)
+    values[first] = "stale"
+    return values
+
+
+CORRUPT = on("a", "events_total", event="corrupt")
+GROUP = on("a", "kafka_group_lag_messages", group="g", topic="t")
+WRITTEN = on("a", "topic_messages_total", topic="t")
+USED = on("a", "disk_used_bytes", use="store")
+FREE = on("a", "disk_free_bytes", use="store")
+ERRORS = on("a", "background_errors_total", exported_job="seal")
+
+
+def subscription(instance):
+    return on(instance, "subscription_lag_messages", subscription="s", topic="t", kind="shared")
+
+
+HEALTHY = {
+    **{on(name, "up"): always(1) for name in "abc"},
+    **{on(name, "stream_ready"): always(1) for name in "abc"},
+    **{on(name, "stream_leader"): always(int(name == "a")) for name in "abc"},
+    **{on("a", "stream_member_down", member=name): always(0) for name in "abc"},
+    CORRUPT: always(0),
+    USED: always(50),
+    FREE: always(50),
+    WRITTEN: rising(600),
+    GROUP: [(0, 30, 5, 48)[minute % 4] for minute in range(121)],
+}
+ROLLING_RESTART = {
+    **{on(name, "up"): between(20 + at, 21 + at, 0, 1) for at, name in enumerate("bca")},
+    **{on(name, "stream_ready"): between(21 + at, 22 + at, 0, 1) for at, name in enumerate("bca")},
+    on("a", "stream_member_down", member="b"): between(20, 22, 1),
+    on("a", "stream_member_down", member="c"): between(21, 23, 1),
+    on("a", "stream_leader"): between(22, 23, 0, 1),
+    on("a", "stream_unassigned_pchannels"): between(20, 22, 1),
+    subscription("a"): always(5_000),
+    subscription("b"): away(20, 22, 5_000),
+}
+SILENT = {
+    "a healthy cluster": {},
+    "a rolling restart": ROLLING_RESTART,
+    "lag that rises with the traffic": {
+        WRITTEN: [300 * minute**2 for minute in range(121)],
+        GROUP: rising(50),
+    },
+    "a backlog that stays": {GROUP: always(100_000)},
+    "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
+    "a burst": {GROUP: between(30, 121, 100_000)},
+}
+NOBODY = {on(name, "stream_leader"): away(20, 60, int(name == "a")) for name in "abc"}
+# In each case the alert fires at minute 50. It has cleared by minute 120, and no other has fired.
+FIRING = [
+    ("MemberDown", {
+        on("a", "stream_member_down", member="c"): between(20, 60, 1),
+        on("c", "up"): away(20, 121, 1),
+    }),
+    ("TargetDown", {on("c", "up"): between(20, 60, 0, 1)}),
+    ("NobodyLeads", {on("a", "stream_leader"): between(20, 60, 0, 1)}),
+    ("NobodyLeads", NOBODY),
+    ("MemberNotReady", {on("b", "stream_ready"): between(20, 60, 0, 1)}),
+    ("LogsNotServed", {on("a", "stream_unassigned_pchannels"): between(20, 60, 1)}),
+    ("ProducersWait", {on("a", "stream_rate_state", pchannel="p0"): between(20, 60, 2)}),
+    ("Corruption", {CORRUPT: between(49, 121, 1)}),
+    ("Corruption", {CORRUPT: away(0, 49, 1)}),
+    ("Corruption", {on("a", "stream_archive_damaged_slices", pchannel="p0"): between(20, 60, 1)}),
+    ("DiskFills", {FREE: between(20, 60, 5, 50)}),
+    ("JournalFills", {on("a", "logstore_pressure"): between(20, 60, 1)}),
+    ("JournalOutOfTouch", {on("a", "logstore_beat_age_ms"): between(20, 60, 40_000)}),
+    ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
+    ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
+    ("GroupLagGrows", {GROUP: rising(600, 20, 60)}),
+    ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
+    ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),
+    ("TransactionStaysOpen", {on("a", "kafka_txn_oldest_ms", pchannel="p0"): rising(60_000, 20, 60)}),
+    ("DeadLettersBlocked", {on("a", "stream_dead_letters_blocked"): between(20, 60, 3)}),
+]  # fmt: skip
+NOW, EVER = 'ALERTS{alertstate="firing"}', 'max_over_time(ALERTS{alertstate="firing"}[3h])'
+
+
+def labels(alert, job):
+    return f'{{alertname="Woodpecker{alert}"' + (f', job="{job}"}}' if job else "}")
+
+
+def case(series, *expectations):
+    """Each expectation is a query, a minute, and the names of the alerts by job."""
+    return {
+        "interval": "1m",
+        "input_series": [
+            {"series": name, "values": " ".join(map(str, values))}
+            for name, values in series.items()
+        ],
+        "promql_expr_test": [
+            {
+                "expr": f"group by (alertname, job) ({query})",
+                "eval_time": f"{minute}m",
+                "exp_samples": [
+                    {"labels": labels(alert, job), "value": 1} for job, alert in alerts.items()
+                ],
+            }
+            for query, minute, alerts in expectations
+        ],
+    }
+
+
+def cluster(job, changes):
+    series = (HEALTHY | changes).items()
+    return {name.replace('job="woodpecker"', f'job="{job}"'): values for name, values in series}
+
+
+def promtool(*words):
+    argv = ["promtool", *map(str, words)]
+    done = subprocess.run(
+        argv, capture_output=True, text=True, check=False, timeout=120, env=clean_env()
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_alert_fires_and_clears_and_none_fires_without_cause(tmp_path):
+    rules = MONITORING / "alerts.yaml"
+    assert {name for name, _ in FIRING} == set(
+        re.findall(r"alert: Woodpecker(\w+)", rules.read_text())
+    )
+    # One Prometheus watches all cases as clusters of their own, which must not affect each other.
+    series, firing = {}, {}
+    for name, changes in SILENT.items():
+        series |= cluster(f"woodpecker with {name}", changes)
+    for number, (alert, changes) in enumerate(FIRING):
+        series |= cluster(f"woodpecker-{number}", changes)
+        firing[f"woodpecker-{number}"] = alert
+    never_scraped = case({"other": always(1)}, (NOW, 5, {"": "NobodyLeads"}))
+    cases = [case(series, (NOW, 50, firing), (NOW, 120, {}), (EVER, 120, firing)), never_scraped]
+    file = tmp_path / "tests.yaml"
+    file.write_text(
+        json.dumps({"rule_files": [str(rules)], "evaluation_interval": "1m", "tests": cases})
+    )
+    promtool("test", "rules", file)
+
+
+def test_the_configuration_is_valid():
+    promtool("check", "config", MONITORING / "prometheus.yaml")
