@@ -358,6 +358,7 @@ BINARY = [
         make=lambda: encode_checkpoint(txn_samples.FOLD),
         value=txn_samples.FOLD,
     ),
+    # The next three belong to feature level 4, as commit d1b090a writes it.
     Golden(
         file="stream-share-columns.v1",
         make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),
