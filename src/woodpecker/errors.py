@@ -1,8 +1,7 @@
-"""Every error a user can meet: one small tree, cut by what the caller does next.
+"""The exceptions that Woodpecker raises, grouped by what the caller should do next.
 
-An error says what happened, to what, and what to do. ``code`` is stable and goes over wires and into
-JSON; ``retryable`` says whether the same call may succeed later without any change by the caller.
-Extra facts are typed attributes. No exception of a lower library leaves Woodpecker.
+An error's message says what happened, to what, and what to do. Further facts are attributes.
+Exceptions of the libraries that Woodpecker uses are always converted to one of these.
 """
 
 from __future__ import annotations
@@ -13,34 +12,40 @@ Outcome = Literal["not_written", "unknown"]
 
 
 class WoodpeckerError(Exception):
-    """Base of all errors of this library."""
+    """The base class of all of Woodpecker's errors.
+
+    Attributes:
+        code: A stable name for the kind of error, which also appears in JSON output.
+        retryable: Whether the same call may succeed later without any change by the caller.
+    """
 
     code: ClassVar[str] = "error"
     retryable: bool = False  # of the class; an instance may know better
 
 
 class InvalidRequest(WoodpeckerError):
-    """The call can never succeed as made: bad name, size, option, URL, credentials."""
+    """The call cannot succeed, because a name, size, option, URL or credential is invalid."""
 
     code = "invalid_request"
 
 
 class NotFound(WoodpeckerError):
-    """The log, cursor, bucket, key or file is not there."""
+    """The log, channel, cursor, subscription, bucket, object or file does not exist."""
 
     code = "not_found"
 
 
 class AlreadyExists(WoodpeckerError):
-    """Something of this name is there already."""
+    """Something with this name already exists."""
 
     code = "already_exists"
 
 
 class Conflict(WoodpeckerError):
-    """A condition did not hold: another version, another claim, another ``expect_seq``.
+    """A condition of the call did not hold, such as ``expect_seq``, a claim or a version.
 
-    ``actual`` carries the value found where one is known (for ``expect_seq``: the next seq).
+    Attributes:
+        actual: The value that was found, if it is known. For ``expect_seq`` it is the next seq.
     """
 
     code = "conflict"
@@ -51,23 +56,25 @@ class Conflict(WoodpeckerError):
 
 
 class NotWritten(WoodpeckerError):
-    """The entry is certainly not in the log and never will be; it may be appended again."""
+    """The entry or message was not written and never will be, so it is safe to send it again."""
 
     code = "not_written"
     retryable = True
 
 
 class Overloaded(NotWritten):
-    """A bounded queue or disk is full; nothing was written. Wait (``writer.ready()``), try again."""
+    """A queue or a disk is full, and nothing was written. Await ``ready()`` and try again."""
 
     code = "overloaded"
 
 
 class Aborted(NotWritten):
-    """The transaction is aborted: none of its messages will ever be seen. Run it again whole.
+    """The transaction was aborted, and nobody will see its messages. Run all of it again.
 
-    ``reason``: ``"expired"`` (no sign of life within its keep-alive), ``"too old"``, ``"fenced"`` (a newer
-    producer of that name), ``"deleted"`` (its channel), ``"aborted"`` (by its producer).
+    Attributes:
+        reason: ``"expired"`` if no heartbeat arrived within ``keep_alive_s``, ``"too old"`` if it
+            was open for too long, ``"fenced"`` if a newer producer took the name, ``"deleted"`` if
+            the channel was deleted, or ``"aborted"`` if its producer aborted it.
     """
 
     code = "aborted"
@@ -80,23 +87,26 @@ class Aborted(NotWritten):
 class OutcomeUnknown(WoodpeckerError):
     """The write may or may not take effect.
 
-    Of a log: ask ``writer.resolve()`` before writing it again. Of a channel: read it, or see to it that
-    a repeat does no harm.
+    For a log, call ``LogWriter.resolve`` before you write the entry again. For a channel, read it
+    to find out, or make sure that a duplicate does no harm.
     """
 
     code = "outcome_unknown"
 
 
 class ProducerExpired(OutcomeUnknown):
-    """The producer's session is forgotten, so repeats are not recognised. Open a new producer."""
+    """The service has forgotten the producer and cannot detect its retries. Open a new one."""
 
     code = "producer_expired"
 
 
 class Fenced(WoodpeckerError):
-    """Another writer took the log over (or it was deleted). This writer is finished.
+    """A newer writer, producer or consumer has taken over, or the log was deleted.
 
-    ``outcome`` says what is known of the entry concerned: ``"not_written"`` or ``"unknown"``.
+    The handle that raised this error cannot be used any more.
+
+    Attributes:
+        outcome: What is known about the write that failed, ``"not_written"`` or ``"unknown"``.
     """
 
     code = "fenced"
@@ -107,14 +117,19 @@ class Fenced(WoodpeckerError):
 
 
 class LogEnded(NotWritten):
-    """The log was ended with ``log.end()``: nothing can be appended any more."""
+    """The log was ended with ``Log.end`` and accepts no more entries."""
 
     code = "log_ended"
     retryable = False
 
 
 class OutOfRange(WoodpeckerError):
-    """The position is not readable: trimmed (``earliest``) or not yet written (``tail``)."""
+    """The position cannot be read, because it was removed or has not been written yet.
+
+    Attributes:
+        earliest: The first seq that can be read, if the position was removed.
+        tail: The seq after the last entry, if the position is beyond it.
+    """
 
     code = "out_of_range"
 
@@ -127,14 +142,18 @@ class OutOfRange(WoodpeckerError):
 
 
 class Unavailable(WoodpeckerError):
-    """A store, node, disk or lock holder did not answer in time; nothing was changed by this call."""
+    """A store, node, disk or lock holder did not respond in time. The call changed nothing."""
 
     code = "unavailable"
     retryable = True
 
 
 class Corrupt(WoodpeckerError):
-    """Stored bytes fail their checks. ``where`` names the object or file and the place in it."""
+    """Stored data failed its integrity checks.
+
+    Attributes:
+        where: The damaged object or file, and the place in it.
+    """
 
     code = "corrupt"
 
@@ -144,7 +163,7 @@ class Corrupt(WoodpeckerError):
 
 
 class Closed(WoodpeckerError):
-    """You closed this handle (or its client); open a new one."""
+    """The handle or its client is closed, or has not been opened yet."""
 
     code = "closed"
 

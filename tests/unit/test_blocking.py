@@ -38,7 +38,7 @@ def test_everything_is_mirrored_with_the_same_arguments(cls: type) -> None:
     inner_only = {
             "environment", "open_session", "on_fork", "reserve", "is_done", "submit_many",
         }  # fmt: skip
-    for name, method in vars(cls).items():
+    for name, method in inspect.getmembers_static(cls):
         if name.startswith("_") or name in inner_only:
             continue
         mirrored = inspect.getattr_static(twin, name, None)

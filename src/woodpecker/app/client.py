@@ -71,33 +71,34 @@ def connect(
     zone: str | None = None,
     **options: OptionValue,
 ) -> Client:
-    """Connect to a store. Use the result with ``async with``.
+    """Return a client for a store. Use it in ``async with``.
 
     Args:
-        url: ``file:///dir``, ``s3://bucket/prefix``, ``gs://``, ``az://``, ``oss://``, ``cos://``,
-            ``memory://[name]`` or a path. Options may be given in the query:
+        url: A path, ``file:///dir``, ``s3://bucket/prefix``, ``gs://``, ``az://``, ``oss://``,
+            ``cos://`` or ``memory://[name]``. The query may hold options, as in
             ``s3://b/p?endpoint=...&region=...``. With ``wp://host:port,host:port``, the client asks
-            any of these LogStore nodes where the store is.
-        metadata: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir`` for one machine. The default
-            is SQLite in a local directory, and conditional writes in a bucket or on a network file
-            system. With ``wp://``, the nodes supply the default.
-        buffer: ``file:///fast/dir``. Logs in a bucket keep open segments there (kind ``file``).
-        read_only: never write anything, not even metadata.
-        create: create the store if there is none. With False, a mistyped URL is an error.
-        background: run sealing, retention and garbage collection while the client is open.
-        observer: receives metrics and traces (``woodpecker.observability``). Silent by default.
-        secret, secret_file: the secret that LogStore nodes and their clients share. The default is
-            ``WOODPECKER_SECRET``, or the file named in ``WOODPECKER_SECRET_FILE``, or none.
+            one of these LogStore nodes where the store is.
+        metadata: Where the metadata is kept: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir``
+            for one machine. By default a local directory uses SQLite, and a bucket or a network
+            file system uses conditional writes. With ``wp://``, the nodes supply the default.
+        buffer: A local directory, such as ``file:///fast/dir``, for the open segments of a bucket's
+            logs. They then use mode ``file``.
+        read_only: Never write anything, not even metadata.
+        create: Create the store if it does not exist. With False, a mistyped URL is an error.
+        background: Run sealing, retention and garbage collection while the client is open.
+        observer: Receives metrics and traces. See ``woodpecker.observability``.
+        runtime: Replaces the clock, randomness and tasks in tests.
+        secret, secret_file: The secret that LogStore nodes and their clients share. The default is
+            ``WOODPECKER_SECRET``, or the file named in ``WOODPECKER_SECRET_FILE``.
         tls_ca, tls_cert, tls_key: PEM files for connections to nodes. Any of them turns TLS on.
-        zone: nodes in this zone are read first. The default is ``WOODPECKER_ZONE``.
-        options: options of the storage URL by name. They override its query.
-
+        zone: Read from nodes in this zone first. The default is ``WOODPECKER_ZONE``.
+        options: Options of the storage URL. They override its query.
     Raises:
-        InvalidRequest: a scheme or option is unknown, or settings contradict each other. On opening
-            also: the location is not a store, was written by a newer version or is the root of two
-            stores, or the credentials were refused.
-        NotFound: on opening, there is no such bucket, or no store and none may be created.
-        Unavailable: on opening, the store is unreachable.
+        InvalidRequest: A scheme or option is unknown, or settings contradict each other. Opening
+            also raises it if the credentials are refused, or if the location is not a store, holds
+            two stores or was written by a newer version.
+        NotFound: On opening, the bucket is missing, or the store is missing and may not be created.
+        Unavailable: On opening, the store is unreachable.
     """
     access = make_access(
         os.environ,

@@ -28,11 +28,14 @@ ADVICE = (
 
 
 class ArrowStream:
-    """A range of a log or a channel as Arrow record batches, which can be read many times.
+    """A range of a log or a channel as Arrow record batches, as returned by ``to_arrow``.
 
-    The end of the range and the schema are fixed when it is first awaited or read. Use ``async
-    for`` or ``read_all``, or pass it to an Arrow consumer that runs in another thread than the
-    event loop. It holds no resources between reads.
+    The end of the range and the schema are fixed when the stream is first awaited or read. You can
+    read it many times, and it holds no resources between reads.
+
+    Read it with ``async for`` or ``read_all``. You can also pass it to an Arrow consumer, such as
+    polars or DuckDB, that runs outside the event loop's thread. Reading can raise the errors of
+    ``BatchReader`` for a log, and those of ``Consumption`` for a channel.
     """
 
     def __init__(self, source: Source, form: Form) -> None:
@@ -50,9 +53,10 @@ class ArrowStream:
         return self.open().__await__()
 
     async def open(self) -> Self:
-        """Fix the end of the range and the schema, unless that has been done.
+        """Fix the end of the range and the schema, if necessary. Awaiting the stream does the same.
 
-        Raises: as reading does. InvalidRequest: JSON cannot be parsed with the given schema.
+        Raises:
+            InvalidRequest: JSON cannot be parsed with the given schema.
         """
         self._loop = asyncio.get_running_loop()
         async with self._opening:
@@ -66,7 +70,11 @@ class ArrowStream:
 
     @property
     def schema(self) -> pa.Schema:
-        """The columns of every batch. Raises: InvalidRequest: the stream has not been awaited."""
+        """The columns of every batch.
+
+        Raises:
+            InvalidRequest: The stream has not been awaited yet.
+        """
         if self._converter is None:
             raise InvalidRequest("the schema is not known yet: await the stream first")
         return self._converter.schema
@@ -74,7 +82,8 @@ class ArrowStream:
     async def batches(self, limit: int | None = None) -> AsyncGenerator[pa.RecordBatch, None]:
         """Read the range from its start, one partition after the other, up to ``limit`` rows.
 
-        Raises: as reading does. InvalidRequest: a payload does not fit; its position is named.
+        Raises:
+            InvalidRequest: A payload does not fit the schema. The message names its position.
         """
         await self.open()
         assert self._converter is not None
@@ -92,7 +101,7 @@ class ArrowStream:
         return self.batches()
 
     async def read_all(self) -> pa.Table:
-        """Read the whole range into memory. Raises: as ``batches``."""
+        """Read the whole range into memory. The errors are those of ``batches``."""
         batches = [batch async for batch in self.batches()]
         return pa.Table.from_batches(batches, self.schema)
 
@@ -105,7 +114,7 @@ class ArrowStream:
         return self.export(self._pull(), requested_schema)
 
     def export(self, batches: Iterator[pa.RecordBatch], requested_schema: object) -> object:
-        """Return the PyCapsule of an Arrow C stream that pulls from ``batches``."""
+        """Internal: return the PyCapsule of an Arrow C stream that pulls from ``batches``."""
         reader: Any = pa.RecordBatchReader.from_batches(self.schema, batches)
         return reader.__arrow_c_stream__(requested_schema)
 

@@ -1,4 +1,4 @@
-"""Woodpecker without asyncio: the same calls, each waiting for its answer.
+"""The API without asyncio. It has the same calls, and each one waits for its result.
 
     with woodpecker.blocking.connect("file:///var/lib/wal") as client:
         log = client.create_log("orders", exist_ok=True)
@@ -6,8 +6,23 @@
             writer.append(b"paid")
         for entry in log.read(follow=True): ...
 
-One event loop runs in one background thread per client; all handles of a client share it and may be
-used by many threads. A ``KeyboardInterrupt`` while waiting cancels the call, as cancelling does there.
+Use ``woodpecker.blocking.connect`` for logs. For channels, use ``connect`` or ``Standalone`` from
+``woodpecker.blocking.streaming``. Leave out ``await``, and write ``with`` and ``for`` instead of
+``async with`` and ``async for``. Readers have ``close`` instead of ``aclose``.
+
+Each client runs one event loop in a background thread, which all its handles share. Any number of
+threads may use a client and its handles, but only one thread at a time may iterate over a reader or
+an ordinary subscription.
+
+A ``KeyboardInterrupt`` cancels the waiting call, with the same effects as a cancellation in
+asyncio. It closes the iterators of ``read`` and ``consume``, so resume with a new one. A
+subscription stays usable.
+
+``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
+that future, including ``Overloaded``. Do not change a mutable payload until the future is done.
+
+``to_arrow`` fixes the range and the schema at once. Any Arrow consumer can read the result, in any
+thread.
 """
 
 from __future__ import annotations
@@ -82,7 +97,7 @@ def connect(
     zone: str | None = None,
     **options: OptionValue,
 ) -> Client:
-    """Connect to a store; use the result in ``with``. Arguments and errors: ``woodpecker.connect``."""
+    """Return a client for a store, to use in ``with``. See ``woodpecker.connect``."""
     return Client(
         client.connect(
             url,
@@ -105,7 +120,7 @@ def connect(
 
 
 class Client(Shown):
-    """A connection to one store, see ``woodpecker.Client``. Safe from many threads."""
+    """The blocking form of ``woodpecker.Client``. It is thread-safe."""
 
     def __init__(self, inner: client_module.Client) -> None:
         self._inner = inner
@@ -119,7 +134,7 @@ class Client(Shown):
         return self._started
 
     def open(self) -> Self:
-        """Reach the store; called by ``with``. Idempotent."""
+        """Connect to the store. ``with`` calls this method, and a second call has no effect."""
         with self._lock:
             if self._started is None:
                 self._started = Portal()
@@ -139,12 +154,12 @@ class Client(Shown):
         attributes: dict[str, str] | None = None,
         **options: object,
     ) -> Log:
-        """Create a log, see ``woodpecker.Client.create_log``."""
+        """Create a log and return it. See ``woodpecker.Client.create_log``."""
         work = self._inner.create_log(name, exist_ok=exist_ok, attributes=attributes, **options)
         return Log(self._portal.call(work), self._portal)
 
     def open_log(self, name: str) -> Log:
-        """Open an existing log. Raises: NotFound, Unavailable."""
+        """Open an existing log. See ``woodpecker.Client.open_log``."""
         return Log(self._portal.call(self._inner.open_log(name)), self._portal)
 
     log_exists = mirror(client_module.Client.log_exists)
@@ -154,7 +169,7 @@ class Client(Shown):
     run_background = mirror(client_module.Client.run_background)
 
     def close(self) -> None:
-        """Close the client, end its thread. Idempotent. Close writers before."""
+        """Close the client and stop its thread. See ``woodpecker.Client.close``."""
         with self._lock:
             portal = self._started
         if portal is None:
@@ -173,7 +188,7 @@ class Client(Shown):
 
 
 class Cursor(Shown):
-    """A durable place in a log, see ``woodpecker.Cursor``."""
+    """The blocking form of ``woodpecker.Cursor``, a named position in a log."""
 
     def __init__(self, inner: cursor_module.Cursor, portal: Portal) -> None:
         self._inner = inner
@@ -181,22 +196,22 @@ class Cursor(Shown):
 
     @property
     def name(self) -> str:
-        """Its name in the log."""
+        """The name of the cursor within its log."""
         return self._inner.name
 
     @property
     def position(self) -> int:
-        """All below it are done; the next seq to read."""
+        """The next seq to read, as this handle last loaded or committed it."""
         return self._inner.position
 
     @property
     def data(self) -> bytes:
-        """Opaque bytes committed with the position."""
+        """The bytes that were committed with the position."""
         return self._inner.data
 
     @property
     def generation(self) -> int:
-        """How often the cursor was attached, as this handle knows it."""
+        """The number of times that the cursor has been attached, as far as this handle knows."""
         return self._inner.generation
 
     commit = mirror(cursor_module.Cursor.commit)
@@ -206,7 +221,7 @@ class Cursor(Shown):
 
 
 class LogObjects:
-    """Objects of a layer above, see ``woodpecker.Log.objects``."""
+    """The blocking form of ``woodpecker.Log.objects``."""
 
     def __init__(self, inner: objects_module.LogObjects, portal: Portal) -> None:
         self._inner = inner
@@ -223,7 +238,7 @@ End = int | str | datetime | None
 
 
 class Log(Shown):
-    """A log of a store, see ``woodpecker.Log``."""
+    """The blocking form of ``woodpecker.Log``, a handle to one log."""
 
     def __init__(self, inner: log_module.Log, portal: Portal) -> None:
         self._inner = inner
@@ -231,34 +246,34 @@ class Log(Shown):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The name of the log."""
         return self._inner.name
 
     @property
     def log_id(self) -> str:
-        """Identity of this incarnation of the name."""
+        """A unique id. A log that is deleted and created again gets a new one."""
         return self._inner.log_id
 
     @property
     def objects(self) -> LogObjects:
-        """Objects of a layer above that live and are deleted with the log."""
+        """Your own objects, such as checkpoints, that are stored and deleted with the log."""
         return LogObjects(self._inner.objects, self._portal)
 
     def open_writer(
         self, *, producer: str | None = None, claim: tuple[int, str] | None = None
     ) -> LogWriter:
-        """Take the log over and return its one writer, see ``woodpecker.Log.open_writer``."""
+        """Become the only writer of the log. See ``woodpecker.Log.open_writer``."""
         work = self._inner.open_writer(producer=producer, claim=claim)
         return LogWriter(self._portal.call(work), self._portal)
 
     def read(self, start: Start = "earliest", end: End = None, *, follow: bool = False) -> Entries:
-        """Iterate over entries, see ``woodpecker.Log.read``."""
+        """Return an iterator over entries. See ``woodpecker.Log.read``."""
         return Entries(self.read_batches(start, end, follow=follow))
 
     def read_batches(
         self, start: Start = "earliest", end: End = None, *, follow: bool = False
     ) -> Batches:
-        """Iterate over batches, see ``woodpecker.Log.read_batches``."""
+        """Return an iterator over batches of entries. See ``woodpecker.Log.read_batches``."""
         place = start.position if isinstance(start, Cursor) else start
         return Batches(self._inner.read_batches(place, end, follow=follow), self._portal)
 
@@ -273,7 +288,7 @@ class Log(Shown):
         unknown_fields: OnUnknownField = "error",
         infer_rows: int | None = None,
     ) -> ArrowStream:
-        """Return the entries as a table for any Arrow consumer, see ``woodpecker.Log.to_arrow``."""
+        """Return the entries as a table for any Arrow consumer. See ``woodpecker.Log.to_arrow``."""
         place = start.position if isinstance(start, Cursor) else start
         inner = self._inner.to_arrow(
             place,
@@ -287,12 +302,12 @@ class Log(Shown):
         return ArrowStream(inner, self._portal)
 
     def cursor(self, name: str, *, start: int | str = "earliest", create: bool = True) -> Cursor:
-        """Open the durable cursor ``name``, see ``woodpecker.Log.cursor``."""
+        """Open or create a durable cursor. See ``woodpecker.Log.cursor``."""
         opened = self._portal.call(self._inner.cursor(name, start=start, create=create))
         return Cursor(opened, self._portal)
 
     def cursors(self) -> list[Cursor]:
-        """All cursors of the log, by name."""
+        """Return all cursors of the log, sorted by name."""
         return [Cursor(found, self._portal) for found in self._portal.call(self._inner.cursors())]
 
     def alter(
@@ -302,7 +317,7 @@ class Log(Shown):
         attributes: dict[str, str] | None = None,
         **options: object,
     ) -> None:
-        """Change options from the next segment on, see ``woodpecker.Log.alter``."""
+        """Change the log's options from the next segment on. See ``woodpecker.Log.alter``."""
         self._portal.call(self._inner.alter(storage=storage, attributes=attributes, **options))
 
     end = mirror(log_module.Log.end)
@@ -318,14 +333,15 @@ class Log(Shown):
 
 
 class Batches(Walk[Batch]):
-    """Batches of a log. Leaving the loop and dropping it, ``close`` or ``with`` release everything.
+    """An iterator over the batches of a log, for one thread at a time.
 
-    For one thread at a time. After a ``KeyboardInterrupt`` read on with a new one, from where you were.
+    Its resources are released by ``close``, by ``with``, or when you drop it. After a
+    ``KeyboardInterrupt``, resume with a new reader.
     """
 
 
 class Entries(Handle, Iterator[Entry]):
-    """Entries of a log, one by one. Else as ``Batches``."""
+    """An iterator over the entries of a log, which otherwise behaves like ``Batches``."""
 
     def __init__(self, batches: Batches) -> None:
         self._batches = batches
@@ -341,13 +357,13 @@ class Entries(Handle, Iterator[Entry]):
         return next(self._entries)  # a batch is never empty
 
     def close(self) -> None:
-        """Stop reading. Idempotent."""
+        """Stop reading. A second call has no effect."""
         self._entries = iter(())
         self._batches.close()
 
 
 class LogWriter(Handle):
-    """The one writer of a log, see ``woodpecker.LogWriter``. Safe from many threads."""
+    """The blocking form of ``woodpecker.LogWriter``. It is thread-safe."""
 
     def __init__(self, inner: writer_module.LogWriter, portal: Portal) -> None:
         self._inner = inner
@@ -370,17 +386,17 @@ class LogWriter(Handle):
 
     @property
     def name(self) -> str:
-        """The name of its log."""
+        """The name of the log."""
         return self._inner.name
 
     @property
     def next_seq(self) -> int:
-        """The seq that the next entry put in will get."""
+        """The seq that the next submitted entry will get."""
         return self._inner.next_seq
 
     @property
     def next_sequence(self) -> int:
-        """The sequence that the next batch of its own producer session must have."""
+        """The ``sequence`` that the next batch of this writer's producer session must have."""
         return self._inner.next_sequence
 
     @property
@@ -390,12 +406,12 @@ class LogWriter(Handle):
 
     @property
     def epoch(self) -> int:
-        """This writer's epoch."""
+        """The number of this writer. Each new writer of the log has a higher one."""
         return self._inner.epoch
 
     @property
     def ended_by(self) -> WoodpeckerError | None:
-        """What has ended this writer, or None."""
+        """The error that ended this writer, or None if there has been none."""
         return self._inner.ended_by
 
     def submit(
@@ -406,10 +422,10 @@ class LogWriter(Handle):
         timestamp_us: int | None = None,
         expect_seq: int | None = None,
     ) -> Future[int]:
-        """Put one entry in the queue; the future gives its seq once durable. First in, first out.
+        """Queue one entry, and return a future that gives its seq once it is durable.
 
-        What ``woodpecker.LogWriter.submit`` would raise, the future raises here: Overloaded for a
-        full queue too (``ready()`` waits for room). The payload must not change until then.
+        All errors of ``woodpecker.LogWriter.submit`` are set on the future. After ``Overloaded``,
+        call ``ready()`` to wait for room. Do not change the payload until the future is done.
         """
         submit = functools.partial(
             self._inner.submit,
@@ -421,9 +437,9 @@ class LogWriter(Handle):
         return self._inbox.put(submit)
 
     def roll(self) -> None:
-        """Begin a new segment soon, by the log's options as they are then."""
+        """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
         self._portal.post(self._inner.roll)
 
     def close(self) -> None:
-        """Drain, close the segment, let go. Idempotent."""
+        """Wait for all submitted entries, and close the writer. A second call has no effect."""
         self._portal.let_go(self._inner.close)

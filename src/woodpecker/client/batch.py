@@ -15,7 +15,12 @@ from woodpecker.codec.columns import Headers
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallerColumn:
-    """What a caller attached to one appended batch: the whole batch's range, also outside of this one."""
+    """The ``column`` data that was stored with one call of ``LogWriter.append_many``.
+
+    Attributes:
+        first_seq, count: The entries of that call. They may extend beyond the batch that you read.
+        data: The bytes that were given as ``column``.
+    """
 
     first_seq: int
     count: int
@@ -30,10 +35,14 @@ _entry: Callable[[tuple[bytes, Headers, int, int]], Entry] = partial(
 
 
 class Batch:
-    """Entries ``first_seq`` up to ``end_seq`` (exclusive) of one log; never empty.
+    """Consecutive entries of one log. A batch is never empty.
 
-    The block they came in has passed its checks. It stays in memory while the batch is in use.
-    Every property may raise Corrupt for a block that was written wrong.
+    Iterate over it to get ``Entry`` values, or use the properties, which are faster. ``len`` gives
+    the number of entries.
+
+    The entries come from one stored block whose checksum has been verified. That block stays in
+    memory while you keep the batch. If the block was written incorrectly, any property may raise
+    ``Corrupt``.
     """
 
     __slots__ = ("_begin", "_block", "_end", "_payloads")
@@ -46,31 +55,31 @@ class Batch:
 
     @property
     def first_seq(self) -> int:
-        """Seq of the first entry."""
+        """The seq of the first entry."""
         return self._block.header.base_seq + self._begin
 
     @property
     def end_seq(self) -> int:
-        """The seq after the last entry: where to go on reading."""
+        """The seq after the last entry, at which the next read starts."""
         return self._block.header.base_seq + self._end
 
     def __len__(self) -> int:
         return self._end - self._begin
 
     def head(self, count: int) -> Batch:
-        """The first ``count`` entries (at least one), or all if there are not more."""
+        """Return a batch of at most the first ``count`` entries. It always has at least one."""
         return Batch(self._block, self._begin, min(self._end, self._begin + max(count, 1)))
 
     @property
     def payloads(self) -> list[bytes]:
-        """Payloads in order, cut out of the block when first asked for."""
+        """The payloads in order. They are copied out of the block on first use."""
         if self._payloads is None:
             self._payloads = self._block.payloads_from(self._begin)[: len(self)]
         return self._payloads
 
     @property
     def views(self) -> list[memoryview]:
-        """Payloads in order without any copy: read-only views into the block."""
+        """The payloads in order, as read-only views into the block. Nothing is copied."""
         return self._block.views_from(self._begin)[: len(self)]
 
     def joined(self) -> tuple[Sequence[int], memoryview]:
@@ -82,23 +91,23 @@ class Batch:
 
     @property
     def payload_bytes(self) -> int:
-        """Size of all payloads together."""
+        """The total size of the payloads."""
         return sum(self._block.lengths[self._begin : self._end])
 
     @property
     def has_headers(self) -> bool:
-        """Whether any entry of the block they came in has headers; costs next to nothing."""
+        """Whether any entry in the underlying block has headers. This is very cheap to check."""
         return self._block.headers is not None
 
     @property
     def headers(self) -> list[Headers]:
-        """Headers of each entry: ordered pairs of bytes."""
+        """The headers of each entry, as pairs of bytes."""
         headers = self._block.headers
         return [()] * len(self) if headers is None else headers[self._begin : self._end]
 
     @property
     def timestamps_us(self) -> Sequence[int]:
-        """Time of each entry, microseconds since 1970, never falling."""
+        """The timestamp of each entry, in microseconds since 1970. They never decrease."""
         timestamps = self._block.timestamps
         if timestamps is None:
             return array("Q", [self._block.header.base_timestamp_us]) * len(self)
@@ -106,7 +115,7 @@ class Batch:
 
     @property
     def columns(self) -> list[CallerColumn]:
-        """Columns of the appended batches that reach into this one; payloads are not touched."""
+        """The ``column`` data of the appends that overlap this batch. No payload is decoded."""
         base = self._block.header.base_seq
         return [
             CallerColumn(first_seq=base + mark.first, count=mark.count, data=mark.column)

@@ -1,4 +1,4 @@
-"""The way in: create, open, list and delete the logs of one store."""
+"""The client that creates, opens, lists and deletes the logs of one store."""
 
 from __future__ import annotations
 
@@ -20,11 +20,14 @@ Opener = Callable[[], Awaitable[Environment]]
 
 
 class Client:
-    """A connection to one store. Use it as ``async with``, or ``open`` and ``close`` it.
+    """A connection to one store, as returned by ``woodpecker.connect``.
 
-    While it is open, background work (sealing, retention, garbage collection) runs in it, unless it
-    was opened ``read_only`` or with ``background=False``.
-    Concurrency: any number of tasks of one event loop; not thread-safe (see ``woodpecker.blocking``).
+    Use it in ``async with``, or call ``open`` and ``close``. While it is open, it seals segments,
+    applies retention and collects garbage in the background, unless it was opened with
+    ``read_only=True`` or ``background=False``.
+
+    Any number of tasks of one event loop may share a client. For threads, use
+    ``woodpecker.blocking``.
     """
 
     def __init__(
@@ -43,9 +46,10 @@ class Client:
         return f"<Client of {self._environment.url}>"
 
     async def open(self) -> Client:
-        """Reach the store and check that it is one; called by ``async with``. Idempotent.
+        """Connect to the store and check that it is a Woodpecker store.
 
-        Raises: NotFound, InvalidRequest, Unavailable: see ``woodpecker.connect``.
+        ``async with`` calls this method. A second call has no effect. ``woodpecker.connect`` lists
+        the errors.
         """
         if self._is_closed:
             raise Closed("this client is closed; connect again")
@@ -64,17 +68,19 @@ class Client:
         attributes: dict[str, str] | None = None,
         **options: object,
     ) -> Log:
-        """Create a log.
+        """Create a log and return it.
 
         Args:
-            exist_ok: open it instead if it is there; its options stay as they are.
-            attributes: free-form text kept with the log.
-            options: mode, segment_max_bytes, segment_max_age_s, segment_max_blocks, queue_max_bytes,
-                linger_ms, compression, retention_age_s, retention_bytes, timestamps,
-                append_timeout_ms, max_producers; for mode object: max_cost_per_month; for mode
-                quorum: replicas, placement, affinity, placement_zones, placement_groups.
+            name: The name of the log.
+            exist_ok: If the log exists, open it and leave its options unchanged.
+            attributes: Free-form text to store with the log.
+            options: Log options such as ``mode``, ``compression`` and ``retention_age_s``.
+                ``woodpecker docs logs`` lists them all.
         Raises:
-            AlreadyExists; InvalidRequest: bad name or option; Unavailable, OutcomeUnknown.
+            AlreadyExists: The log exists, and ``exist_ok`` is false.
+            InvalidRequest: The name or an option is invalid.
+            Unavailable: The store is unreachable.
+            OutcomeUnknown: The log may have been created. Repeat the call with ``exist_ok=True``.
         """
         env = self._env
         check_name(name)
@@ -96,13 +102,22 @@ class Client:
         return Log(env, name, manifest.log_id)
 
     async def open_log(self, name: str) -> Log:
-        """Open an existing log. Raises: NotFound, Unavailable."""
+        """Open an existing log.
+
+        Raises:
+            NotFound: There is no such log.
+            Unavailable: The store is unreachable.
+        """
         check_name(name)
         manifest = await self._env.catalog.read(name)
         return Log(self._env, name, manifest.log_id)
 
     async def log_exists(self, name: str) -> bool:
-        """Whether the log is there. Raises: Unavailable: nothing is known."""
+        """Return whether a log exists.
+
+        Raises:
+            Unavailable: The store is unreachable, so the answer is unknown.
+        """
         try:
             await self.open_log(name)
         except NotFound:
@@ -110,27 +125,38 @@ class Client:
         return True
 
     async def list_logs(self, prefix: str = "") -> list[str]:
-        """Names of the logs beginning with ``prefix``, sorted."""
+        """Return the sorted names of the logs that start with ``prefix``."""
         return await self._env.catalog.names(prefix)
 
     async def delete_log(self, name: str, *, force: bool = False) -> None:
-        """Delete a log: its writer is fenced, its data goes; end marks stay for 30 days.
+        """Fence a log's writer and delete the log with its data.
+
+        Small marker objects stay in the store for 30 days, to keep old writers fenced.
 
         Args:
-            force: do not fence the last writer first, because its host is gone. If that writer still
-                runs, a few of its appends may be acknowledged and never be readable.
-                Deletes also a log that a service keeps its data in.
-        Raises: NotFound, Unavailable, Fenced (another client opened it meanwhile; try again).
-            InvalidRequest: a service keeps its data in the log.
+            name: The name of the log.
+            force: Do not fence the last writer first. Use this if its host is gone. If that writer
+                is still running, a few of its appends may be acknowledged but never be readable.
+                This also allows deleting a log in which a service keeps its data.
+        Raises:
+            NotFound: There is no such log.
+            InvalidRequest: A service keeps its data in the log.
+            Fenced: Another client opened a writer during the call. Try again.
+            Unavailable: The store is unreachable.
         """
         check_name(name)
         await deletion.delete_log(self._env, name, force=force)
 
     async def run_background(self, name: str | None = None) -> WorkReport:
-        """Do all background work that is due now, for one log or all; returns when done.
+        """Do the background work that is due, and return when it is finished.
 
-        Returns: what was done, and the errors of logs that could not be worked on, by name.
-        Raises: NotFound: no log of that name. InvalidRequest: this client is ``read_only``.
+        Args:
+            name: The log to work on. The default is all logs.
+        Returns:
+            What was done, and the error of each log on which the work failed.
+        Raises:
+            NotFound: There is no such log.
+            InvalidRequest: The client is read-only, or has no access to the store's bucket.
         """
         if self._env.read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
@@ -142,17 +168,23 @@ class Client:
         return await worker.run_once(name)
 
     async def import_log(self, name: str, path: str) -> ExportReport:
-        """Make a new log from a file that ``log.export`` wrote: same seqs, same bytes, verified.
+        """Create a log from a file that ``Log.export`` wrote, with the same seqs and bytes.
 
-        Raises: AlreadyExists; Corrupt(where=): the file is damaged; NotFound: no such file.
-        Cancellation: the log does not appear; what was written is removed within a day.
+        The file is verified as it is read. If the call is cancelled, the log does not appear, and
+        the data written so far is removed within a day.
+
+        Raises:
+            AlreadyExists: A log with this name exists.
+            NotFound: There is no such file.
+            Corrupt: The file is damaged.
         """
         return await import_file.import_log(self._env, name, path)
 
     async def close(self) -> None:
-        """Stop background work and release connections. Idempotent. Close writers before.
+        """Stop the background work and close the connections. A second call has no effect.
 
-        What open writers were given is waited for, up to ten seconds; what is left then is logged.
+        Close your writers first. If a writer is still open, the client waits up to ten seconds for
+        its queued entries. It reports any that are left in a ``RuntimeWarning``.
         """
         if self._is_closed:
             return
@@ -167,7 +199,7 @@ class Client:
 
     @property
     def environment(self) -> Environment:
-        """What the drivers share; for the command line, tools and tests."""
+        """Internal: the state that the drivers share, for the command line, tools and tests."""
         return self._env
 
     @property

@@ -32,10 +32,13 @@ CREATE_TRIES = 8
 
 
 class Cursor:
-    """One cursor of one log. ``position``: all below it is done; it is the next seq to read.
+    """A named position in a log that is kept in the store, as returned by ``Log.cursor``.
 
-    Concurrency: many tasks and processes may commit; the last commit counts. ``attach`` gives one of
-    them the cursor for itself: commits by handles opened before are then refused.
+    Retention does not remove the entries at or after a cursor. Many tasks and processes may commit
+    the same cursor, and the last commit wins. Use ``attach`` to give it a single owner.
+
+    Attributes:
+        name: The name of the cursor within its log.
     """
 
     def __init__(self, env: Environment, log: str, log_id: str, stored: StoredCursor) -> None:
@@ -51,17 +54,17 @@ class Cursor:
 
     @property
     def position(self) -> int:
-        """The first seq that is not done, as last seen or committed by this handle."""
+        """The next seq to read, as this handle last loaded or committed it."""
         return self._cursor.position
 
     @property
     def data(self) -> bytes:
-        """Opaque bytes committed with the position."""
+        """The bytes that were committed with the position."""
         return self._cursor.data
 
     @property
     def generation(self) -> int:
-        """How often the cursor was attached, as this handle knows it."""
+        """The number of times that the cursor has been attached, as far as this handle knows."""
         return self._generation
 
     def __repr__(self) -> str:
@@ -70,19 +73,22 @@ class Cursor:
     async def commit(
         self, position: int, *, data: bytes | None = None, expect: bytes | None = None
     ) -> None:
-        """Set the position durably: all entries below it are done.
+        """Durably record that all entries below ``position`` have been processed.
+
+        If the call is cancelled, the position may still be stored, even if it is an earlier one
+        that has since been trimmed.
 
         Args:
-            position: may also go back, to read again.
-            data: up to 64 KiB to keep with it; None: as it is.
-            expect: refuse unless these bytes are with it now.
+            position: The next seq to read. It may be lower than before, to read entries again.
+            data: Up to 64 KiB to store atomically with the position. None keeps the stored data.
+            expect: Commit only if the stored data equals these bytes.
         Raises:
-            Conflict: other data is with it than ``expect``; ``refresh`` shows it.
-            InvalidRequest: beyond the tail, or data too large. NotFound: the cursor or log was deleted.
-            Fenced: another consumer attached to the cursor after this handle was opened.
-            OutOfRange(earliest=): moved back to what is trimmed, or about to be; nothing has changed.
-            OutcomeUnknown, Unavailable: it may be called again.
-        Cancellation: the position may still be set, also back to a place that was trimmed meanwhile.
+            Conflict: The stored data differs from ``expect``. Call ``refresh`` to load it.
+            InvalidRequest: The position is beyond the tail, or the data is too large.
+            NotFound: The cursor or the log was deleted.
+            Fenced: Another consumer attached to the cursor after this handle was opened.
+            OutOfRange: The position was trimmed or is about to be. The cursor is unchanged.
+            OutcomeUnknown, Unavailable: The store did not answer. It is safe to repeat the call.
         """
         await self._check_position(position)
         before, may_go_back = self._cursor, False
@@ -118,7 +124,11 @@ class Cursor:
         self._cursor = written.cursor
 
     async def attach(self, *, data: bytes | None = None) -> None:
-        """Take the cursor for this handle alone: commits by handles opened before raise Fenced."""
+        """Take ownership of the cursor, so that commits by older handles raise ``Fenced``.
+
+        Args:
+            data: Bytes to store in the same step. None keeps the stored data.
+        """
 
         def decide(found: records.Cursor | None) -> records.Cursor:
             if found is None:
@@ -131,12 +141,18 @@ class Cursor:
         self._cursor, self._generation = written.cursor, written.cursor.generation
 
     async def refresh(self) -> None:
-        """Read position and data again. Raises: NotFound, Fenced, Unavailable."""
+        """Load the position and the data from the store again.
+
+        Raises:
+            NotFound: The cursor was deleted.
+            Fenced: Another consumer has attached to the cursor.
+            Unavailable: The store is unreachable.
+        """
         stored = await self._cursors.load(self._log_id, self.name)
         self._cursor = self._mine(stored.cursor)
 
     async def delete(self) -> None:
-        """Delete the cursor; it holds retention no longer. No error if there is none."""
+        """Delete the cursor if it exists, so that it stops holding back retention."""
         await self._cursors.delete(self._log_id, self.name)
 
     def _mine(self, found: records.Cursor | None) -> records.Cursor:

@@ -16,7 +16,13 @@ from woodpecker.core.manifest import Claim, Loss, Manifest, Options, Segment
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CursorLag:
-    """A cursor and how many entries it is behind the tail."""
+    """A cursor in the result of ``Log.describe``.
+
+    Attributes:
+        name: The name of the cursor.
+        position: The next seq that it will read.
+        lag: The number of entries between the position and the tail.
+    """
 
     name: str
     position: int
@@ -25,7 +31,26 @@ class CursorLag:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
-    """State of a log as one manifest read showed it; bytes of closed segments only."""
+    """The state of a log, as returned by ``Log.describe``.
+
+    Attributes:
+        name, log_id: The same as in ``Log``.
+        epoch: The number of the latest writer, or 0 if there has been none.
+        claim: The claim that was last made with ``Log.open_writer``, if any.
+        ended: Whether the log has been ended.
+        trim_point: The first seq that can be read.
+        tail: The seq after the last entry.
+        bytes: The stored size of the closed segments.
+        segment_count: The number of segments.
+        unsealed_count: The number of segments that are not sealed yet.
+        segments: The newest segments. A long log has more than are listed here.
+        storages: The URLs at which the log has stored segments.
+        cursors: The cursors with their lag.
+        options: The log's options.
+        attributes: The free-form text that is stored with the log.
+        losses: The losses that were accepted with ``Log.recover``.
+        created_at_ms: The time of creation, in milliseconds since 1970.
+    """
 
     name: str
     log_id: str
@@ -37,7 +62,7 @@ class Description:
     bytes: int
     segment_count: int
     unsealed_count: int
-    segments: tuple[Segment, ...]  # the newest, those kept in the record itself
+    segments: tuple[Segment, ...]
     storages: tuple[str, ...]
     cursors: tuple[CursorLag, ...]
     options: Options

@@ -23,16 +23,17 @@ class _Fields(NamedTuple):
 
 
 class Entry(_Fields):
-    """One entry of a log.
+    """One entry of a log, as an immutable named tuple.
 
-    Make one to append it: ``Entry(b"paid", headers={"id": b"7"})``. An entry that was read has a seq.
-    It is a tuple (payload, headers, timestamp_us, seq): the quickest immutable thing to make.
+    Readers return entries. You can also create them for ``LogWriter.append_many``, as in
+    ``Entry(b"paid", headers={"id": b"7"})``.
 
     Attributes:
-        payload: 0 to 64 MiB.
-        headers: ordered pairs of bytes; names may repeat and be empty.
-        timestamp_us: microseconds since 1970, never falling along the log; -1: none was given.
-        seq: its position in the log; -1: it comes from no log.
+        payload: Up to 64 MiB of bytes.
+        headers: Pairs of bytes, in order. Names may repeat and may be empty.
+        timestamp_us: Microseconds since 1970, or -1 in a new entry without a timestamp. Timestamps
+            never decrease along a log.
+        seq: The entry's position in the log, or -1 if it was not read from a log.
     """
 
     __slots__ = ()
@@ -44,15 +45,15 @@ class Entry(_Fields):
         headers: HeaderInput | None = None,
         timestamp_us: int | None = None,
     ) -> Self:
-        """Make an entry to append.
+        """Create an entry to append.
 
         Args:
-            payload: any bytes-like; what is not bytes is copied.
-            headers: a mapping, or pairs in their order; str is UTF-8.
-            timestamp_us: microseconds since 1970; None: none.
+            payload: A bytes-like object. It is copied unless it is ``bytes``.
+            headers: A mapping or a list of pairs. Strings are encoded as UTF-8.
+            timestamp_us: Microseconds since 1970.
         Raises:
-            InvalidRequest: a payload that is not bytes-like, headers that are not pairs of bytes or
-                str, a timestamp below 0.
+            InvalidRequest: The payload or a header has the wrong type, or the timestamp is
+                negative.
         """
         if not isinstance(payload, bytes | bytearray | memoryview):
             raise InvalidRequest(f"a payload must be bytes-like, not {type(payload).__name__}")

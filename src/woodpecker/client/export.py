@@ -43,7 +43,15 @@ Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportReport:
-    """What an export wrote or an import read. ``checksum`` is of the file, as it says itself."""
+    """What ``Log.export`` wrote or ``Client.import_log`` read.
+
+    Attributes:
+        first_seq, next_seq: The range of the entries. ``next_seq`` is exclusive.
+        digest: The digest of the log's chain of blocks at ``next_seq``.
+        entries, blocks, segments, objects, cursors: How many of each the file holds.
+        bytes: The size of the file.
+        checksum: The checksum that is recorded in the file.
+    """
 
     first_seq: int
     next_seq: int

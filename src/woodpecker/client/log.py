@@ -1,4 +1,4 @@
-"""Handle of one log: everything a user does with it."""
+"""The handle through which users write, read and maintain one log."""
 
 from __future__ import annotations
 
@@ -29,9 +29,14 @@ End = int | str | datetime | None
 
 
 class Log:
-    """A log of a store. Light: holds no connection of its own; any number may be open.
+    """A handle to one log, as returned by ``Client.create_log`` and ``Client.open_log``.
 
-    Concurrency: any number of tasks of one event loop; not thread-safe.
+    A handle has no connection of its own and does not need to be closed. Any number of tasks of one
+    event loop may share it. It is not thread-safe.
+
+    Attributes:
+        name: The name of the log.
+        log_id: A unique id. A log that is deleted and created again gets a new one.
     """
 
     def __init__(self, env: Environment, name: str, log_id: str) -> None:
@@ -48,19 +53,24 @@ class Log:
     def open_writer(
         self, *, producer: str | None = None, claim: tuple[int, str] | None = None
     ) -> Opening[LogWriter]:
-        """Take the log over and return its one writer; any other writer is fenced.
+        """Become the only writer of the log, and fence the previous writer.
 
-        Await the result, or use it in ``async with``, which also closes the writer.
+        Use the result in ``async with``, which also closes the writer, or await it. If the call is
+        cancelled, the previous writer may already be fenced, but no acknowledged entry is lost.
 
         Args:
-            producer: open a producer session of this id too, for exactly-once batches.
-            claim: (number, holder) of a layer above: refused if a larger number, or the same of
-                another holder, has claimed the log.
+            producer: An id under which to number batches, so that a repeated batch is written only
+                once. See ``sequence`` in ``LogWriter.append_many``.
+            claim: A pair ``(number, holder)`` from your own leader election. The call is refused if
+                the log was claimed with a higher number, or with the same number by another holder.
         Raises:
-            NotFound, LogEnded: no such log; it has ended. Conflict: the claim is too small.
-            Fenced: another opener was faster. Unavailable: a store does not answer, or the last writer's
-            file can only be fenced on its own host. Corrupt: damaged; see ``verify``.
-        Cancellation: the old writer may be fenced already; nothing acknowledged is lost.
+            NotFound: The log was deleted.
+            LogEnded: The log has ended.
+            Conflict: The claim was refused.
+            Fenced: Another client opened a writer at the same time and won.
+            Unavailable: A store is unreachable, or the previous writer used a local file that can
+                only be fenced on its own host.
+            Corrupt: The log is damaged. ``verify`` finds the damage.
         """
         return Opening(self._open_writer(producer, claim))
 
@@ -78,10 +88,11 @@ class Log:
         return writer
 
     async def end(self) -> int:
-        """End the log durably: writers are refused with LogEnded, followers finish.
+        """End the log permanently, and return the seq after its last entry.
 
-        A take-over. Ending an ended log succeeds. Returns the final next seq.
-        Raises: as ``open_writer``.
+        This fences the current writer. New writers get ``LogEnded``, and readers that follow the
+        log stop at its end. Ending a log twice is not an error. The errors are those of
+        ``open_writer``.
         """
         try:
             writer = await self.open_writer()
@@ -94,24 +105,30 @@ class Log:
     def read(
         self, start: Start = "earliest", end: End = None, *, follow: bool = False
     ) -> reader.EntryReader:
-        """Entries from ``start`` up to ``end``, one by one; see ``read_batches``, which is faster."""
+        """Return an async iterator over the entries from ``start`` up to ``end``.
+
+        It has the same arguments and errors as ``read_batches``, which is faster.
+        """
         return reader.read(self._env, self.name, self.log_id, start=start, end=end, follow=follow)
 
     def read_batches(
         self, start: Start = "earliest", end: End = None, *, follow: bool = False
     ) -> reader.BatchReader:
-        """Batches of entries, as they were written together, cut at ``start`` and ``end``.
+        """Return an async iterator over batches of entries from ``start`` up to ``end``.
+
+        A batch holds entries that were stored together. You can cancel a read at any time, and
+        resume with a new reader at the seq after the last one that you saw.
 
         Args:
-            start: seq | "earliest" | "latest" | -n (n before the tail) | datetime with time zone
-                (first entry not older) | Cursor.
-            end: exclusive: seq | datetime | "tail" (as it is when reading begins; the default
-                without ``follow``).
-            follow: go on as entries are written, until the log ends.
-        Raises (while iterating):
-            OutOfRange(earliest=): trimmed. OutOfRange(tail=): begins beyond the tail without follow.
-            InvalidRequest: not a position. NotFound: the log was deleted. Corrupt, Unavailable.
-        Cancellation: safe at any time; go on with the seq after the last one seen.
+            start: A seq, ``"earliest"``, ``"latest"`` or a ``Cursor``. A negative number counts
+                back from the tail. A datetime with a time zone selects the first entry at or after
+                that time.
+            end: Where to stop, exclusive. It is a seq, a datetime, or ``"tail"`` for the tail at
+                the start of the read. Without ``follow``, the default is ``"tail"``.
+            follow: Wait for new entries until ``end`` is reached or the log has ended.
+        Raises:
+            InvalidRequest: ``start`` or ``end`` is not a position. ``BatchReader`` lists the errors
+                during iteration.
         """
         return reader.read_batches(
             self._env, self.name, self.log_id, start=start, end=end, follow=follow
@@ -131,14 +148,18 @@ class Log:
         """Return the entries as a table with the columns seq, time, headers and payload.
 
         Args:
-            start: as for ``read_batches``.
-            end: as for ``read_batches``. The table never reaches beyond the present tail.
-            payload: "binary", "text", or "json" for a column for each field of a JSON object.
-            schema: the fields of JSON payloads. Without it they are inferred.
-            errors: "null" gives nulls and an ``error`` column for a payload that does not fit.
-            unknown_fields: "ignore" leaves out the JSON fields that the schema lacks.
-            infer_rows: how many payloads at the start the schema is inferred from; 10,000 by default.
-        Raises: InvalidRequest: a bad argument, or the extra ``arrow`` is not installed.
+            start: The first entry, as in ``read_batches``.
+            end: Where to stop, as in ``read_batches``. A table never extends beyond the current
+                tail.
+            payload: ``"binary"``, ``"text"``, or ``"json"`` to get a column for each field of a
+                JSON object.
+            schema: The fields of JSON payloads. By default they are inferred.
+            errors: With ``"null"``, a payload that does not fit gives nulls and a message in the
+                column ``error`` instead of an exception.
+            unknown_fields: With ``"ignore"``, JSON fields that are not in the schema are left out.
+            infer_rows: The number of payloads from which the schema is inferred, 10,000 by default.
+        Raises:
+            InvalidRequest: An argument is invalid, or the ``arrow`` extra is not installed.
         """
         require_pyarrow()
         from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
@@ -155,33 +176,40 @@ class Log:
         return stream.ArrowStream(source, form)
 
     async def earliest(self) -> int:
-        """The first seq that can be read; all below it was trimmed."""
+        """Return the first seq that can be read. All earlier entries were trimmed."""
         return (await self._manifest()).trim_point
 
     async def tail(self) -> int:
-        """The next seq to be written, as far as is visible from here; all below it can be read."""
+        """Return the seq after the last entry that this client can read."""
         return await reader.tail(self._env, self.name, self.log_id)
 
     async def cursor(
         self, name: str, *, start: int | str = "earliest", create: bool = True
     ) -> Cursor:
-        """Open the durable cursor ``name``; it is created at ``start`` if it is not there.
+        """Open a durable cursor, and create it if it does not exist.
 
-        ``create`` False: NotFound is raised instead.
-        Cancellation: the cursor may be there, and until somebody commits it, it may stand at a place that
-        was trimmed meanwhile: reads from there raise OutOfRange(earliest=).
+        If the call is cancelled, the cursor may have been created at a position that has since been
+        trimmed. Reading from it then raises ``OutOfRange`` until a new position is committed.
+
+        Args:
+            name: The name of the cursor within the log.
+            start: The position of a new cursor: a seq, ``"earliest"`` or ``"latest"``.
+            create: Whether to create a missing cursor.
+        Raises:
+            NotFound: The cursor is missing and ``create`` is false, or the log was deleted.
+            OutOfRange: ``start`` was trimmed or is beyond the tail.
         """
         if not create:
             return await find_cursor(self._env, self.name, self.log_id, name)
         return await open_cursor(self._env, self.name, self.log_id, name, start=start)
 
     async def cursors(self) -> list[Cursor]:
-        """All cursors of the log, by name."""
+        """Return all cursors of the log, sorted by name."""
         return await list_cursors(self._env, self.name, self.log_id)
 
     @property
     def objects(self) -> LogObjects:
-        """Objects of a layer above (checkpoints and the like) that live and are deleted with the log."""
+        """Your own objects, such as checkpoints, that are stored and deleted with the log."""
         return LogObjects(self._env, self.name, self.log_id)
 
     # --- care ---
@@ -189,13 +217,16 @@ class Log:
     async def trim(
         self, before: int, *, dry_run: bool = False, hold: bool = False
     ) -> retention.TrimReport:
-        """Drop all entries below ``before``; their bytes go later, in the background.
+        """Remove all entries below the seq ``before``. Their space is freed in the background.
 
         Args:
-            dry_run: only tell what would go.
-            hold: respect cursors: never trim above the lowest one. Otherwise cursors below get
-                OutOfRange.
-        Raises: InvalidRequest: a service keeps its data in the log.
+            before: The first seq to keep.
+            dry_run: Report what would be removed, and change nothing.
+            hold: Stop at the lowest cursor. Otherwise, reading from a cursor below ``before``
+                raises ``OutOfRange``.
+        Raises:
+            InvalidRequest: ``before`` is not a seq, or a service keeps its data in the log.
+            OutOfRange: ``before`` is beyond the tail.
         """
         if not dry_run:
             self._check_writable()
@@ -211,13 +242,14 @@ class Log:
         attributes: dict[str, str] | None = None,
         **options: object,
     ) -> None:
-        """Change options; they count from the next segment on. Positions go on.
+        """Change the log's options. They take effect with the next segment, and seqs continue.
 
         Args:
-            storage: URL where segments go from the next one on; metadata stays where it is.
-            attributes: replace the log's free-form attributes.
-            options: by name, see ``create_log``.
-        Raises: InvalidRequest: unknown option, bad value, or a storage that cannot be used.
+            storage: The URL at which new segments are stored. The metadata does not move.
+            attributes: Free-form text that replaces all of the log's attributes.
+            options: Log options, as in ``Client.create_log``.
+        Raises:
+            InvalidRequest: An option is unknown or invalid, or the storage cannot be used.
         """
         self._check_writable()
         if storage is not None:
@@ -244,43 +276,69 @@ class Log:
         self._env.hub.work(self.name)
 
     async def describe(self) -> Description:
-        """Segments, bytes, epoch, trim point, tail, cursors with their lag, options."""
+        """Return the log's size, range of seqs, segments, cursors and options."""
         return await describe(self._env, self.name, self.log_id)
 
     async def is_open(self) -> bool:
-        """Whether a writer has the log open, or died before it closed it. Raises: NotFound, Unavailable."""
+        """Return whether a writer has the log open, or died without closing it.
+
+        Raises:
+            NotFound: The log was deleted.
+            Unavailable: The store is unreachable.
+        """
         return (
             await self._env.catalog.read(self.name, log_id=self.log_id)
         ).open_segment is not None
 
     async def is_held(self) -> bool:
-        """Whether a backup or export is copying the log. Keep its ``objects`` until that is over."""
+        """Return whether a backup or an export is copying the log.
+
+        Do not delete any of the log's ``objects`` while this is true.
+        """
         return await holds.is_held(self._env, self.log_id)
 
     async def verify(
         self, start: int | None = None, end: int | None = None, *, repair: bool = False
     ) -> verify.VerifyReport:
-        """Walk the chain of the log, or of a range of seqs; every byte is checked.
+        """Read the log and check every stored byte. It is safe to cancel the call.
 
-        Raises: Corrupt(where=): the first damage found.
+        Args:
+            start, end: Check only the segments that hold seqs in this range. ``end`` is exclusive.
+            repair: Repair the damage that can be repaired without losing an acknowledged entry.
+        Raises:
+            Corrupt: The log is damaged. ``where`` names the first damage that was found.
         """
         return await verify.verify_log(
             self._env, self.name, self.log_id, start=start, end=end, repair=repair
         )
 
     async def recover(self, *, accept_loss: bool = False) -> salvage.RecoverReport:
-        """Close the segment that a dead writer left open, without opening a writer. A take-over.
+        """Close the segment that a dead writer left open, without opening a new writer.
+
+        This fences the writer if it is still running.
 
         Args:
-            accept_loss: a person's decision: if the segment cannot be recovered (its host or file is
-                gone, or it is damaged), keep what can be read and record the rest as lost.
-        Raises: Corrupt, Unavailable: it cannot be recovered; Fenced; NotFound.
+            accept_loss: If the segment is damaged or its host or file is gone, keep what can be
+                read and record the rest as lost. This can lose acknowledged entries, so a person
+                should decide it.
+        Raises:
+            Corrupt, Unavailable: The segment cannot be recovered.
+            Fenced: Another client opened a writer during the call.
+            NotFound: The log was deleted.
         """
         self._check_writable()
         return await salvage.recover_log(self._env, self.name, self.log_id, accept_loss=accept_loss)
 
     async def export(self, path: str) -> export_module.ExportReport:
-        """Write the whole log into one portable file, verified."""
+        """Write the log and its cursors to one portable file, verifying every block.
+
+        The file appears only when it is complete, and replaces an existing one.
+        ``Client.import_log`` reads it.
+
+        Raises:
+            InvalidRequest: The path cannot be written.
+            Corrupt: The log is damaged.
+        """
         return await export_module.export_log(self._env, self.name, self.log_id, path)
 
     async def _manifest(self) -> Manifest:

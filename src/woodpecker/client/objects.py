@@ -24,20 +24,32 @@ TRIES = 5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogObject:
-    """One object as listed."""
+    """One object in the result of ``LogObjects.list``.
+
+    Attributes:
+        name: The name of the object.
+        size: Its size in bytes.
+        storage: The number of the log's storage that holds it.
+    """
 
     name: str
     size: int
-    storage: int = 0  # the number of the log's storage in which it lies
+    storage: int = 0
 
 
 class LogObjects:
-    """The objects of one incarnation of a log; ``log.objects``.
+    """Immutable objects that are stored, exported and deleted with a log, in ``Log.objects``.
 
-    Names are parts joined by ``/``, each like a log's name: ``checkpoints/000017``. Do not use a name
-    that is also the folder of others (``a`` and ``a/b``): directories, and some servers, cannot keep both.
-    Raises (all methods): NotFound: the log was deleted. InvalidRequest: bad name. Unavailable.
-    Concurrency: any number of tasks.
+    A name consists of parts joined by ``/``, such as ``checkpoints/000017``. Each part follows the
+    rules for log names. Do not use both ``a`` and ``a/b``, because directories and some servers
+    cannot store both.
+
+    Any number of tasks may use the objects. Every method can raise these errors.
+
+    Raises:
+        NotFound: The log was deleted.
+        InvalidRequest: The name is invalid.
+        Unavailable: The store is unreachable.
     """
 
     def __init__(self, env: Environment, log: str, log_id: str) -> None:
@@ -47,14 +59,17 @@ class LogObjects:
         self._storages: tuple[str, ...] = ()  # as last read; a log's storages are only added to
 
     async def current_storage(self) -> int:
-        """The number of the storage to which the log's new segments go."""
+        """Return the number of the storage that receives the log's new segments."""
         return (await self._manifest()).storage
 
     async def put(self, name: str, data: Buffer, *, storage: int = 0) -> None:
-        """Write an object, in one request. Putting the same bytes again succeeds.
+        """Write an object in one request. Writing the same bytes again succeeds.
 
-        Raises: AlreadyExists: other bytes are there. OutcomeUnknown: put it again.
-        Cancellation: the object may be there.
+        If the call is cancelled, the object may have been written.
+
+        Raises:
+            AlreadyExists: The object exists with other bytes.
+            OutcomeUnknown: The object may have been written. Repeat the call.
         """
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
@@ -69,17 +84,18 @@ class LogObjects:
             raise
 
     async def get(self, name: str) -> Buffer:
-        """The bytes of an object. Raises: NotFound: no such object."""
+        """Return the bytes of an object, or raise ``NotFound`` if it does not exist."""
         key = keys.caller_object(self._log_id, name)
         return await self._search(await self._stores(), name, key, 0, None)
 
     async def read(self, name: str, *, start: int, length: int, storage: int = 0) -> Buffer:
-        """Read ``length`` bytes of an object from ``start`` on, or fewer at its end.
+        """Return up to ``length`` bytes of an object, beginning at ``start``.
 
-        After the first call this takes one request, if the object lies in ``storage``. Otherwise all
-        storages are searched, because a restore moves every object into the first.
+        After the first call, this takes one request if the object is in ``storage``. Otherwise all
+        storages are searched, because a restore moves every object into the first one.
 
-        Raises: NotFound: no such object.
+        Raises:
+            NotFound: The object does not exist.
         """
         key = keys.caller_object(self._log_id, name)
         if self._storages:
@@ -89,7 +105,7 @@ class LogObjects:
         return await self._search(await self._stores(), name, key, start, length)
 
     async def list(self, prefix: str = "") -> list[LogObject]:
-        """All objects whose names begin with ``prefix``, sorted by name."""
+        """Return the objects whose names start with ``prefix``, sorted by name."""
         root = keys.objects_prefix(self._log_id)
         found = [
             LogObject(name=info.key.removeprefix(root), size=info.size, storage=storage)
@@ -100,7 +116,7 @@ class LogObjects:
         return sorted(found, key=lambda one: one.name)
 
     async def delete(self, *names: str) -> None:
-        """Delete objects; absent ones are no error."""
+        """Delete objects. Names that do not exist are ignored."""
         self._check_writable()
         doomed = [keys.caller_object(self._log_id, name) for name in names]
         for objects in await self._stores():

@@ -66,15 +66,19 @@ def read(
 
 
 class BatchReader(Closing):
-    """Async iterator of the batches of a log; what ``log.read_batches`` returns.
+    """An async iterator over the batches of a log, as returned by ``Log.read_batches``.
 
-    Leaving the loop releases everything; ``aclose`` (or ``async with``) does it at once.
-    Raises, while iterating:
-        OutOfRange: the start, or what comes next, was trimmed (``earliest``) or is not written (``tail``).
-        NotFound: the log was deleted. Corrupt: stored bytes fail their checks, with the place.
-        Unavailable: stores were away for a minute; with ``follow`` it keeps trying.
-    Cancellation: at any point; go on by a new reader from ``batch.end_seq``.
-    Concurrency: one task at a time.
+    Its resources are released when you drop it. ``aclose`` or ``async with`` releases them at once.
+    Only one task at a time may iterate. After a cancellation, resume with a new reader at the
+    ``end_seq`` of the last batch.
+
+    Raises:
+        OutOfRange: The next entry was trimmed, or the start is beyond the tail and ``follow`` is
+            false.
+        NotFound: The log was deleted.
+        Corrupt: Stored data is damaged.
+        Unavailable: The store was unreachable for a minute. With ``follow``, the reader keeps
+            trying instead.
     """
 
     def __init__(
@@ -110,7 +114,11 @@ class BatchReader(Closing):
             self._is_busy = False
 
     async def aclose(self) -> None:
-        """Stop reading and release everything. Raises: InvalidRequest: a task is waiting in it."""
+        """Stop reading and release the reader's resources.
+
+        Raises:
+            InvalidRequest: Another task is waiting in this reader.
+        """
         if self._is_busy:
             raise InvalidRequest("another task is waiting in this reader: cancel that task first")
         self._is_closed = True
@@ -118,7 +126,10 @@ class BatchReader(Closing):
 
 
 class EntryReader(Closing):
-    """Async iterator of the entries of a log; what ``log.read`` returns. Else as ``BatchReader``."""
+    """An async iterator over the entries of a log, as returned by ``Log.read``.
+
+    It behaves like ``BatchReader``, but yields one ``Entry`` at a time.
+    """
 
     def __init__(self, batches: BatchReader) -> None:
         self._batches = batches
@@ -135,6 +146,6 @@ class EntryReader(Closing):
         return next(self._entries)  # a batch is never empty
 
     async def aclose(self) -> None:
-        """Stop reading and release everything. Raises: InvalidRequest: a task is waiting in it."""
+        """Stop reading and release the reader's resources, like ``BatchReader.aclose``."""
         self._entries = iter(())
         await self._batches.aclose()

@@ -34,13 +34,21 @@ _log = logging.getLogger("woodpecker.background")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrimReport:
-    """What a trim did, or (``dry_run``) would do. Segments and bytes are those that go as a whole."""
+    """What ``Log.trim`` removed, or would remove in a dry run.
 
-    trim_point: int  # afterwards: the first seq that can be read
+    Attributes:
+        trim_point: The first seq that can be read afterwards.
+        entries: The number of removed entries.
+        segments, bytes: The number and size of the segments that are removed completely.
+        held_by: The cursor that limited a trim with ``hold=True``, if any.
+        dry_run: Whether this was a dry run.
+    """
+
+    trim_point: int
     entries: int
     segments: int
     bytes: int
-    held_by: str | None  # the cursor that kept it from going further, with ``hold``
+    held_by: str | None
     dry_run: bool
 
 

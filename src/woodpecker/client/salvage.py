@@ -18,7 +18,12 @@ from woodpecker.segments.base import Recovered, SegmentRef
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoverReport:
-    """What was done. ``loss`` is None if nothing had to be given up."""
+    """The result of ``Log.recover``.
+
+    Attributes:
+        next_seq: The seq that the next entry will get.
+        loss: The record of what was given up, or None if nothing was.
+    """
 
     next_seq: int
     loss: Loss | None

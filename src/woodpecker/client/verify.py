@@ -34,7 +34,14 @@ Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyReport:
-    """What was found sound. ``digest`` is the chain digest at ``next_seq``."""
+    """What ``Log.verify`` checked and found intact.
+
+    Attributes:
+        digest: The digest of the log's chain of blocks at ``next_seq``.
+        entries, blocks, bytes, segments: How many of each were checked.
+        first_seq, next_seq: The range that was checked. ``next_seq`` is exclusive.
+        repaired: The keys of the objects that were repaired.
+    """
 
     digest: str
     entries: int

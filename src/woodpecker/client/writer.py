@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
-from typing import Any, Self
+from typing import Any
 
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
@@ -19,49 +19,39 @@ from woodpecker.client.group_committer import GroupCommitter
 from woodpecker.client.lone_append import LoneAppender
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Result, as_payload, columns_of, cost_of
 from woodpecker.client.takeover import TakenOver
+from woodpecker.client.writer_control import WriterControl
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers
 from woodpecker.core.batcher import BatchMark
-from woodpecker.core.outcomes import Known, judge
-from woodpecker.core.register import Control, DropProducer, EndLog
-from woodpecker.errors import (
-    Closed,
-    Conflict,
-    InvalidRequest,
-    LogEnded,
-    NotWritten,
-    OutcomeUnknown,
-    WoodpeckerError,
-)
+from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.runtime.forks import refuse_after_fork
 
 Payload = bytes | bytearray | memoryview
 
 
-class LogWriter:
-    """The only writer of a log, until another one is opened.
+class LogWriter(WriterControl):
+    """The only writer of a log until another one is opened, as returned by ``Log.open_writer``.
 
-    Concurrency: any number of tasks of one event loop; not thread-safe. Entries get their seqs in
-    call order. The first failure after a seq was assigned ends the writer. A refusal before that
-    (size, ``expect_seq``, a full queue or disk) does not.
+    Any number of tasks of one event loop may share it, and entries get their seqs in the order of
+    the calls. It is not thread-safe.
+
+    If an entry fails after it has been given a seq, the writer ends and you need a new one. An
+    entry that is refused earlier does not end the writer. That is the case for a size limit,
+    ``expect_seq``, a full queue and a full disk.
+
+    Attributes:
+        name: The name of the log.
     """
 
     def __init__(
         self, env: Environment, name: str, taken: TakenOver, *, producer: str | None = None
     ) -> None:
-        self.name = name
-        self._committer = GroupCommitter(env, name, taken)
-        self._queue = self._committer.queue
+        super().__init__(name, GroupCommitter(env, name, taken), producer)
         self._put_plain = self._queue.put_plain
         self._streak = self._committer.streak
         self._append_alone = LoneAppender(self._committer).append
         self._new_future: Callable[[], asyncio.Future[Any]]
         # ``partial`` creates the future without the cost of a Python frame.
         self._new_future = partial(asyncio.Future, loop=self._committer.loop)
-        self._sessions = self._committer.sessions
-        self._producer = producer
-        self._producer_epoch = 0
-        self._closed: asyncio.Future[None] | None = None
-        self._foreign: Closed | None = None  # set in a forked child
         refuse_after_fork(self)
 
     async def append(
@@ -72,19 +62,27 @@ class LogWriter:
         timestamp_us: int | None = None,
         expect_seq: int | None = None,
     ) -> int:
-        """Append one entry and wait until it is durable.
+        """Append one entry, and return its seq once it is durable.
+
+        If the queue is full, the call waits for room. If the call is cancelled, the entry may still
+        become durable, and the writer stays usable.
 
         Args:
-            payload: 0 to 64 MiB.
-            headers: mapping or list of pairs; str is taken as UTF-8.
-            timestamp_us: microseconds since 1970, see the log's option ``timestamps``.
-            expect_seq: refuse unless the entry gets exactly this seq.
-        Returns:
-            Its seq.
+            payload: Up to 64 MiB of bytes.
+            headers: A mapping or a list of pairs. Strings are encoded as UTF-8.
+            timestamp_us: Microseconds since 1970. The log's ``timestamps`` option decides how the
+                value is used.
+            expect_seq: Write the entry only if it gets exactly this seq.
         Raises:
-            InvalidRequest, Conflict(actual=), LogEnded, Closed: refused; the writer stays usable.
-            NotWritten: no room (disk full). OutcomeUnknown, Fenced(outcome=): the writer has ended.
-        Cancellation: the entry may still become durable; the writer stays usable.
+            InvalidRequest: The entry is invalid. The writer stays usable.
+            Conflict: The next seq is not ``expect_seq``. The writer stays usable.
+            NotWritten: The entry was not written, for example because the disk is full.
+                ``ended_by`` tells whether the writer has ended.
+            LogEnded, Closed: The log has ended or the writer is closed. Nothing was written.
+            OutcomeUnknown: The entry may have been written, and the writer has ended. ``resolve``
+                finds out what happened.
+            Fenced: Another writer took over, and this one has ended. ``outcome`` tells what is
+                known about the entry.
         """
         if headers is None and timestamp_us is None and expect_seq is None:
             if self._streak.is_established and type(payload) is bytes:
@@ -112,12 +110,14 @@ class LogWriter:
         timestamp_us: int | None = None,
         expect_seq: int | None = None,
     ) -> asyncio.Future[Any]:
-        """Queue one entry, in FIFO order. The future returns its seq once it is durable.
+        """Queue one entry, and return a future that gives its seq once it is durable.
+
+        The arguments and errors are those of ``append``. An error that occurs after the entry has
+        been given its seq is set on the future. If you cancel the future, the entry may still
+        become durable.
 
         Raises:
-            Overloaded: the queue is full; await ``ready()``. Others as in ``append``; errors after
-                the seq was assigned are set on the future.
-        Cancellation of the future: the entry may still become durable.
+            Overloaded: The queue is full. Await ``ready()`` and submit the entry again.
         """
         if headers is None and timestamp_us is None and expect_seq is None:
             future = self._submit_plain(payload)
@@ -174,17 +174,22 @@ class LogWriter:
         producer_epoch: int | None = None,
         column: bytes = b"",
     ) -> range:
-        """Append entries atomically, with contiguous seqs and in one block.
+        """Append entries atomically, and return their consecutive seqs once they are durable.
+
+        Errors and cancellation work as in ``append``.
 
         Args:
-            entries: payloads or ``Entry`` values; at most 128 MiB together; may be empty if it has
-                neither ``sequence`` nor ``column``.
-            sequence: the batch's number in the producer session; a repeat returns the first result.
-            producer, producer_epoch: select another session, granted by ``grant_producer``.
-            column: opaque bytes kept with the batch, at most 64 KiB.
-        Returns:
-            Their seqs.
-        Raises, Cancellation: as ``append``; also Conflict for a gap, old epoch or unknown producer.
+            entries: Payloads or ``Entry`` values, up to 128 MiB in total. There must be at least
+                one if ``sequence`` or ``column`` is given.
+            expect_seq: Write the entries only if the first one gets exactly this seq.
+            sequence: The number of this batch in the producer session. Repeating one of the last 16
+                numbers returns the first result and writes nothing.
+            producer, producer_epoch: A session from ``grant_producer`` to use instead of the
+                writer's own.
+            column: Up to 64 KiB of your own data to store with the batch. Readers find it in
+                ``Batch.columns``.
+        Raises:
+            Conflict: ``sequence`` leaves a gap, the epoch is outdated, or the producer is unknown.
         """
         payloads, size, headers, stamps = columns_of(entries)
         mark = self._mark(len(payloads), sequence, producer, producer_epoch, column)
@@ -205,16 +210,15 @@ class LogWriter:
         timestamps_us: Sequence[int] | None = None,
         column: bytes = b"",
     ) -> asyncio.Future[Any]:
-        """Queue entries like ``append_many``. The future returns their seqs once they are durable.
+        """Queue entries atomically, and return a future that gives their seqs once durable.
 
-        The first entry gets the value that ``next_seq`` had before the call.
+        The first entry gets the value that ``next_seq`` had before the call. Errors and
+        cancellation work as in ``submit``.
 
         Args:
-            headers, timestamps_us: one per entry; ``entries`` must then be plain payloads. A
-                ``range`` of timestamps costs almost nothing.
-            column: as for ``append_many``.
-        Raises: Overloaded: the queue is full; await ``ready()``. Others as ``append_many``.
-        Cancellation of the future: the entries may still become durable.
+            entries, column: The same as in ``append_many``.
+            headers, timestamps_us: One value for each entry. ``entries`` must then be plain
+                payloads. A ``range`` of timestamps is the fastest form.
         """
         payloads, size, own_headers, own_stamps = columns_of(entries)
         pairs = own_headers if headers is None else list(headers)
@@ -312,56 +316,27 @@ class LogWriter:
                 actual=actual,
             )
 
-    async def grant_producer(self, producer: str) -> int:
-        """Open a producer session on this writer and return its epoch once that is durable.
-
-        Sequences continue after the producer's newest batch. Older epochs are refused from now on.
-        """
-        controls, epoch = self._sessions.grant(producer)
-        await self._append_controls(controls)
-        return epoch
-
-    async def drop_producer(self, producer: str) -> None:
-        """Forget a producer session, so that its batches are refused from now on."""
-        await self._append_controls([DropProducer(id=producer)])
-
-    async def open_session(self) -> None:
-        """Grant the session that was named in ``open_writer(producer=)``, if any."""
-        if self._producer is not None:
-            self._producer_epoch = await self.grant_producer(self._producer)
-
-    async def _append_controls(self, controls: Sequence[Control]) -> None:
-        for future in self._put_controls(controls):
-            await future
-
-    def _put_controls(self, controls: Sequence[Control]) -> list[asyncio.Future[Result]]:
-        if self._committer.shut is not None:
-            raise copy(self._committer.shut)
-        self._committer.reserve(0)
-        futures: list[asyncio.Future[Result]] = []
-        for control in controls:
-            futures.append(self._committer.loop.create_future())
-            self._queue.put_control(control, futures[-1])
-            self._sessions.sent(control)
-        self._committer.flush_soon()
-        return futures
-
     async def ready(self) -> None:
-        """Wait until the last refused ``submit`` would fit. Raises: the writer's fatal error."""
+        """Wait until the queue has room for the entry that ``submit`` last refused.
+
+        If the writer has ended, this raises the error that ended it.
+        """
         refused, self._queue.refused_bytes = self._queue.refused_bytes, ENTRY_OVERHEAD_BYTES
         await self._wait_for_room(refused)
 
     async def flush(self) -> None:
-        """Wait until everything submitted so far is durable, without lingering.
+        """Write all submitted entries without lingering, and wait until they are durable.
 
-        Raises: the error that ended the writer. Cancellation: nothing changes.
+        If the writer has ended, this raises the error that ended it. Cancelling the call does not
+        affect the entries.
         """
         await self._committer.flush()
 
     def reserve(self, size_bytes: int) -> int:
-        """Check that a ``submit`` of ``size_bytes`` would be admitted now, and return its seq.
+        """Check that ``submit`` would accept ``size_bytes`` now, and return the seq it would get.
 
-        Raises: Overloaded, NotWritten, Closed, or the error that ended the writer.
+        Otherwise this raises ``Overloaded``, ``NotWritten``, ``Closed`` or the error that ended the
+        writer.
         """
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
@@ -377,123 +352,3 @@ class LogWriter:
             await self._committer.room.enter(size_bytes)
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
-
-    @property
-    def visible(self) -> int:
-        """The seq after the last entry that every reader is guaranteed to see."""
-        return self._committer.visible
-
-    @property
-    def next_seq(self) -> int:
-        """The seq that the next submitted entry will get."""
-        return self._queue.next_seq
-
-    @property
-    def next_sequence(self) -> int:
-        """The sequence that the next batch of this writer's own producer session must have.
-
-        Raises: InvalidRequest: the writer was opened without ``producer=``.
-        """
-        if self._producer is None:
-            raise InvalidRequest("no producer session: open_writer(producer='id')")
-        return self._sessions.next_sequence_of(self._producer)
-
-    @property
-    def epoch(self) -> int:
-        """This writer's epoch."""
-        return self._committer.epoch
-
-    @property
-    def ended_by(self) -> WoodpeckerError | None:
-        """The error that ended this writer, or None if it accepts appends until it is closed."""
-        return self._committer.error
-
-    async def still_owner(self) -> bool:
-        """Check, with a fresh read, that this writer still owns the log. Raises: Unavailable."""
-        self._check_process()
-        return await self._committer.chain.still_owner()
-
-    def roll(self) -> None:
-        """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
-        self._check_process()
-        self._committer.roll()
-
-    async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
-        """Find out what happened to entries with an unknown outcome, without fencing any writer.
-
-        Returns:
-            For each assigned seq: the seq if the entry is in the log, ``NotWritten`` if it never
-                will be, or ``OutcomeUnknown`` until a writer closes the segment (ask again later).
-                An entry whose future was cancelled may have been refused silently; the result then
-                describes the entry that reused its seq.
-        Raises: Unavailable, NotFound: the outcome cannot be determined now.
-        """
-        self._check_process()
-        answers: dict[int, int | NotWritten | OutcomeUnknown] = {}
-        for doubt in self._committer.doubts:
-            segment = await self._committer.chain.find(doubt.segment_id, doubt.segment_seq)
-            for seq in range(doubt.first_seq, doubt.first_seq + doubt.count):
-                match judge(segment, token=self._committer.chain.owner.token, seq=seq):
-                    case Known.WRITTEN:
-                        answers[seq] = seq
-                    case Known.NOT_WRITTEN:
-                        answers[seq] = NotWritten(f"seq {seq} of this writer is not in the log")
-                    case Known.UNKNOWN:
-                        answers[seq] = OutcomeUnknown(
-                            f"seq {seq}: its segment is not closed yet, or gone from the manifest"
-                        )
-        return answers
-
-    async def end_log(self) -> int:
-        """Write the end block and close: nothing can be appended to the log ever again.
-
-        Returns: the log's final next seq.
-        """
-        end = self._put_controls([EndLog()])
-        self._committer.shut = LogEnded(
-            f"log {self.name!r} is being ended, and takes no more entries"
-        )
-        try:
-            await end[0]
-        finally:
-            await self.close()
-        # The end block is durable, but the manifest does not record the end yet.
-        if self._committer.error is not None:
-            raise copy(self._committer.error)
-        return self._committer.visible
-
-    async def close(self) -> None:
-        """Flush, close the segment and clean up. Idempotent; a failed writer only cleans up.
-
-        A segment that cannot be closed now is left to the next opener; its entries are durable.
-
-        Raises: the error that made entries submitted so far fail, if any.
-        Cancellation: nothing acknowledged is lost; the next opener recovers the segment.
-        """
-        if self._foreign is not None:
-            return  # the tasks, sockets and segment belong to the parent process
-        if self._closed is not None:
-            await asyncio.shield(self._closed)
-            return
-        self._closed = self._committer.loop.create_future()
-        closed = Closed(f"log {self.name!r}: this writer is closed; open a new one")
-        self._committer.shut = self._committer.shut or closed
-        try:
-            await self._committer.close()
-        finally:
-            self._closed.set_result(None)
-
-    def on_fork(self) -> None:
-        """Disable this writer in a forked child: its segment and tasks belong to the parent."""
-        self._foreign = Closed("this writer belongs to the process that opened it: open one here")
-        self._committer.error = self._committer.shut = self._foreign
-
-    def _check_process(self) -> None:
-        if self._foreign is not None:
-            raise copy(self._foreign)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc: object) -> None:
-        await self.close()

@@ -1,0 +1,196 @@
+"""The methods of a writer that append no entries: its sessions, its state and its end."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from copy import copy
+from typing import Self
+
+from woodpecker.client.group_committer import GroupCommitter
+from woodpecker.client.queue import Result
+from woodpecker.core.outcomes import Known, judge
+from woodpecker.core.register import Control, DropProducer, EndLog
+from woodpecker.errors import (
+    Closed,
+    InvalidRequest,
+    LogEnded,
+    NotWritten,
+    OutcomeUnknown,
+    WoodpeckerError,
+)
+
+
+class WriterControl:
+    """The base of ``LogWriter``."""
+
+    def __init__(self, name: str, committer: GroupCommitter, producer: str | None) -> None:
+        self.name = name
+        self._committer = committer
+        self._queue = committer.queue
+        self._sessions = committer.sessions
+        self._producer = producer
+        self._producer_epoch = 0
+        self._closed: asyncio.Future[None] | None = None
+        self._foreign: Closed | None = None  # set in a forked child
+
+    async def grant_producer(self, producer: str) -> int:
+        """Open another producer session on this writer, and return its epoch once that is durable.
+
+        The session's sequence numbers continue after the producer's last batch. Batches with an
+        older epoch are refused from then on.
+        """
+        controls, epoch = self._sessions.grant(producer)
+        await self._append_controls(controls)
+        return epoch
+
+    async def drop_producer(self, producer: str) -> None:
+        """Forget a producer session, so that its batches are refused."""
+        await self._append_controls([DropProducer(id=producer)])
+
+    async def open_session(self) -> None:
+        """Internal: grant the session that was named in ``open_writer(producer=)``, if any."""
+        if self._producer is not None:
+            self._producer_epoch = await self.grant_producer(self._producer)
+
+    async def _append_controls(self, controls: Sequence[Control]) -> None:
+        for future in self._put_controls(controls):
+            await future
+
+    def _put_controls(self, controls: Sequence[Control]) -> list[asyncio.Future[Result]]:
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
+        self._committer.reserve(0)
+        futures: list[asyncio.Future[Result]] = []
+        for control in controls:
+            futures.append(self._committer.loop.create_future())
+            self._queue.put_control(control, futures[-1])
+            self._sessions.sent(control)
+        self._committer.flush_soon()
+        return futures
+
+    @property
+    def visible(self) -> int:
+        """The seq after the last entry that every reader is guaranteed to see."""
+        return self._committer.visible
+
+    @property
+    def next_seq(self) -> int:
+        """The seq that the next submitted entry will get."""
+        return self._queue.next_seq
+
+    @property
+    def next_sequence(self) -> int:
+        """The ``sequence`` that the next batch of this writer's producer session must have.
+
+        Raises:
+            InvalidRequest: The writer was opened without ``producer``.
+        """
+        if self._producer is None:
+            raise InvalidRequest("no producer session: open_writer(producer='id')")
+        return self._sessions.next_sequence_of(self._producer)
+
+    @property
+    def epoch(self) -> int:
+        """The number of this writer. Each new writer of the log has a higher one."""
+        return self._committer.epoch
+
+    @property
+    def ended_by(self) -> WoodpeckerError | None:
+        """The error that ended this writer, or None if there has been none."""
+        return self._committer.error
+
+    async def still_owner(self) -> bool:
+        """Ask the store whether this is still the log's current writer.
+
+        Raises:
+            Unavailable: The store is unreachable.
+        """
+        self._check_process()
+        return await self._committer.chain.still_owner()
+
+    def roll(self) -> None:
+        """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
+        self._check_process()
+        self._committer.roll()
+
+    async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
+        """Find out what happened to the entries whose outcome is unknown. This fences nobody.
+
+        If you cancelled an entry's future, that entry may have been refused without notice. The
+        result then describes the entry that was given its seq afterwards.
+
+        Returns:
+            A result for each of those seqs. It is the seq itself if the entry is in the log, and a
+            ``NotWritten`` if it never will be. It is an ``OutcomeUnknown`` while the segment is
+            still open, so open a new writer and ask again.
+        Raises:
+            Unavailable, NotFound: The outcome cannot be determined at the moment.
+        """
+        self._check_process()
+        answers: dict[int, int | NotWritten | OutcomeUnknown] = {}
+        for doubt in self._committer.doubts:
+            segment = await self._committer.chain.find(doubt.segment_id, doubt.segment_seq)
+            for seq in range(doubt.first_seq, doubt.first_seq + doubt.count):
+                match judge(segment, token=self._committer.chain.owner.token, seq=seq):
+                    case Known.WRITTEN:
+                        answers[seq] = seq
+                    case Known.NOT_WRITTEN:
+                        answers[seq] = NotWritten(f"seq {seq} of this writer is not in the log")
+                    case Known.UNKNOWN:
+                        answers[seq] = OutcomeUnknown(
+                            f"seq {seq}: its segment is not closed yet, or gone from the manifest"
+                        )
+        return answers
+
+    async def end_log(self) -> int:
+        """End the log permanently, close the writer, and return the seq after the last entry."""
+        end = self._put_controls([EndLog()])
+        self._committer.shut = LogEnded(
+            f"log {self.name!r} is being ended, and takes no more entries"
+        )
+        try:
+            await end[0]
+        finally:
+            await self.close()
+        # The end block is durable, but the manifest does not record the end yet.
+        if self._committer.error is not None:
+            raise copy(self._committer.error)
+        return self._committer.visible
+
+    async def close(self) -> None:
+        """Wait for all submitted entries, and close the writer. A second call has no effect.
+
+        If submitted entries fail during the call, it raises their error. A writer that has already
+        ended only releases its resources.
+
+        If the call is cancelled or the segment cannot be closed, the next writer closes it. No
+        acknowledged entry is lost.
+        """
+        if self._foreign is not None:
+            return  # the tasks, sockets and segment belong to the parent process
+        if self._closed is not None:
+            await asyncio.shield(self._closed)
+            return
+        self._closed = self._committer.loop.create_future()
+        closed = Closed(f"log {self.name!r}: this writer is closed; open a new one")
+        self._committer.shut = self._committer.shut or closed
+        try:
+            await self._committer.close()
+        finally:
+            self._closed.set_result(None)
+
+    def on_fork(self) -> None:
+        """Internal: disable this writer in a forked child, because it belongs to the parent."""
+        self._foreign = Closed("this writer belongs to the process that opened it: open one here")
+        self._committer.error = self._committer.shut = self._foreign
+
+    def _check_process(self) -> None:
+        if self._foreign is not None:
+            raise copy(self._foreign)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self.close()
