@@ -205,11 +205,11 @@ async def test_the_journal_is_started_again_and_outlives_ctrl_c(cluster) -> None
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("--dir", "d"), "say --store"),
-        (("--name", "n1"), "--name is of a member"),
+        (("--dir", "d"), "give --store"),
+        (("--name", "n1"), "--name names a cluster member"),
         (("--advertise", "127.0.0.1", "--buffer", "file:///b"), "leave it out"),
         (("--advertise", "auto"), "give the address"),
-        (("--advertise", "127.0.0.1", "--port", "0"), "choose one"),
+        (("--advertise", "127.0.0.1", "--port", "0"), "have to know the port"),
     ],
 )
 async def test_flags_that_do_not_go_together(cluster, words, said) -> None:

@@ -49,18 +49,34 @@ def bounds_text(bound: Bound) -> str:
 
 _PLAIN = (
     Setting(
-        name="store", text="URL of the store, a directory, or wp://host:port,host:port of its nodes"
+        name="store", text="the store: a directory, a bucket's URL, or wp://host:port,host:port"
     ),
-    Setting(name="metadata", text="URL of another metadata store", bounds="etcd://..., file://..."),
-    Setting(name="buffer", text="directory for open segments of a bucket", bounds="file://..."),
-    Setting(name="read_only", text="never write", default=False, bounds="true, false"),
+    Setting(
+        name="metadata",
+        text="the URL of a separate metadata store",
+        bounds="etcd://..., file://...",
+    ),
+    Setting(
+        name="buffer",
+        text="a local directory for the open segments of a bucket",
+        bounds="file://...",
+    ),
+    Setting(
+        name="read_only",
+        text="refuse every command that would write",
+        default=False,
+        bounds="true, false",
+    ),
     Setting(name="output", text="how results are printed", default="table", bounds="table, json"),
-    Setting(name="zone", text="zone of this machine: nodes of the same one are read first"),
-    Setting(name="secret_file", text="file with the secret that nodes and clients share"),
-    Setting(name="key_file", text="file with USER:KEY of a user of the streaming service"),
-    Setting(name="tls_ca", text="PEM file: who signs the nodes' certificates; turns TLS on"),
-    Setting(name="tls_cert", text="PEM file: certificate of this node or client"),
-    Setting(name="tls_key", text="PEM file: its private key"),
+    Setting(name="zone", text="the zone of this machine; nodes in the same zone are read first"),
+    Setting(name="secret_file", text="a file with the secret that nodes and clients share"),
+    Setting(name="key_file", text="a file with a user's USER:KEY for the streaming service"),
+    Setting(
+        name="tls_ca",
+        text="a PEM file with the CA that signs the nodes' certificates; it turns TLS on",
+    ),
+    Setting(name="tls_cert", text="a PEM file with the certificate of this node or client"),
+    Setting(name="tls_key", text="a PEM file with the private key of that certificate"),
 )
 
 
@@ -72,120 +88,120 @@ def _number(name: str, text: str, default: int | None, low: int, high: int) -> S
 
 
 _LOGSTORE = (
-    Setting(name="logstore.node", text="name of the node, for ever"),
-    Setting(name="logstore.dir", text="directory of its journal, on a local disk"),
+    Setting(name="logstore.node", text="the permanent name of the node"),
+    Setting(name="logstore.dir", text="the directory of the node's journal, on a local disk"),
     Setting(
         name="logstore.listen",
-        text="where it listens",
+        text="the address that the node listens on",
         default="127.0.0.1:7100",
         bounds="HOST:PORT",
     ),
     Setting(
         name="logstore.advertise",
-        text="where others reach it (default: listen)",
+        text="the advertised address, if it differs from the listening address",
         bounds="HOST:PORT",
     ),
-    Setting(name="logstore.http", text="where metrics and health are served", bounds="HOST:PORT"),
-    Setting(name="logstore.group", text="resource group: logs can be kept to one"),
+    Setting(name="logstore.http", text="the HTTP address for metrics and health checks", bounds="HOST:PORT"),
+    Setting(name="logstore.group", text="the node's resource group, to which a log can be restricted"),
     _number(
-        "logstore.journal_file_bytes", "size of a journal file; the largest block is a little less",
+        "logstore.journal_file_bytes", "the size of a journal file, which must exceed the largest block",
         256 << 20, 1 << 20, 4 << 30,
     ),
     _number(
-        "logstore.journal_max_bytes", "room for the journal: at least four files, none: the disk",
+        "logstore.journal_max_bytes", "the journal's capacity: at least four files, or none for the whole disk",
         None, 4 << 20, 1 << 50,
     ),
-    _number("logstore.keep_free_bytes", "of the disk, never used", 64 << 20, 0, 1 << 50),
+    _number("logstore.keep_free_bytes", "the disk space that the journal leaves free", 64 << 20, 0, 1 << 50),
     _number(
-        "logstore.soft_full_percent", "of that room in use: seal early, prefer other nodes", 70, 1, 98
+        "logstore.soft_full_percent", "above this share of its capacity, the node seals early and writers prefer other nodes", 70, 1, 98
     ),
-    _number("logstore.hard_full_percent", "of that room in use: refuse blocks", 85, 2, 99),
-    _number("logstore.queue_max_bytes", "blocks that wait for the disk", 64 << 20, 1 << 20, 8 << 30),
-    _number("logstore.cache_bytes", "newest blocks in memory for readers", 64 << 20, 0, 64 << 30),
+    _number("logstore.hard_full_percent", "above this share of its capacity, the node refuses blocks", 85, 2, 99),
+    _number("logstore.queue_max_bytes", "the memory for blocks that wait for the disk", 64 << 20, 1 << 20, 8 << 30),
+    _number("logstore.cache_bytes", "the memory that caches the newest blocks for readers", 64 << 20, 0, 64 << 30),
 )  # fmt: skip
 
 _STREAMING = (
     Setting(
         name="streaming.address",
-        text="nodes or coordinators that commands ask (default: those on record in the store)",
+        text="the nodes or coordinators that commands connect to; by default they are found in the store",
         bounds="HOST:PORT,HOST:PORT",
     ),
-    Setting(name="streaming.node", text="name of a streaming node, for ever"),
+    Setting(name="streaming.node", text="the permanent name of the streaming node"),
     Setting(
         name="streaming.listen",
-        text="where a coordinator or node listens",
+        text="the address that the coordinator or node listens on",
         default="127.0.0.1:7300",
         bounds="HOST:PORT",
     ),
     Setting(
         name="streaming.advertise",
-        text="where others reach it (default: listen)",
+        text="the advertised address, if it differs from the listening address",
         bounds="HOST:PORT",
     ),
-    Setting(name="streaming.http", text="where metrics and health are served", bounds="HOST:PORT"),
+    Setting(name="streaming.http", text="the HTTP address for the console, metrics and health checks", bounds="HOST:PORT"),
     Setting(
         name="streaming.console",
-        text="what people may do at that address: look, or also reset subscriptions and drain members",
+        text="whether the console only shows the service, or also allows changes to it",
         default="read",
         bounds="read, write",
     ),
     Setting(
         name="streaming.kafka",
-        text="where Kafka's clients are served; behind = what they are told",
+        text="the address for Kafka clients; the advertised address follows =",
         bounds="HOST:PORT, HOST:PORT=HOST:PORT, off",
     ),
     Setting(
         name="streaming.kafka_auto_create",
-        text="topics make themselves when Kafka's clients ask for them",
+        text="create a topic when a Kafka client asks for one that does not exist",
         default="on",
         bounds="on, off",
     ),
     Setting(
         name="streaming.client_certificates",
-        text="with tls_ca: clients need a certificate of it; off: a key or the secret will do",
+        text="with tls_ca, require a certificate from native clients; with off, a key or the secret is enough",
         default="on",
         bounds="on, off",
     ),
     Setting(
         name="streaming.kafka_client_certificates",
-        text="with tls_ca: Kafka's clients need a certificate of it too, which may name their user",
+        text="with tls_ca, require a certificate from Kafka clients; it can also identify the user",
         default="off",
         bounds="on, off",
     ),
     Setting(
         name="streaming.mode",
-        text="mode of the logs of new pchannels (default: the store's)",
+        text="the mode of new pchannels; by default the store chooses it",
         bounds=", ".join(BOUNDS["mode"].choices),
     ),
     _number(
         "streaming.pchannels",
-        "shared logs in a new store; more can be added, none removed (by default one for each process)",
+        "the number of shared logs in a new store, by default one per process; you can add more later, but not remove any",
         STREAM_DEFAULTS.pchannels, 1, 4096,
     ),
     _number(
-        "streaming.session_ttl_ms", "a coordinator or node not heard of for so long is gone (by default 30 s in a bucket)",
+        "streaming.session_ttl_ms", "a coordinator or node is considered dead after this long without a heartbeat (by default 30 s in a bucket)",
         STREAM_DEFAULTS.session_ttl_ms, 500, 600_000,
     ),
     _number(
-        "streaming.beat_ms", "between signs of life: below a third of session_ttl_ms",
+        "streaming.beat_ms", "the time between heartbeats, which must be less than a third of session_ttl_ms",
         STREAM_DEFAULTS.beat_ms, 100, 200_000,
     ),
     _number(
-        "streaming.tail_bytes", "newest messages that a node keeps in memory for readers",
+        "streaming.tail_bytes", "the memory that caches the newest messages for consumers",
         STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
     ),
     Setting(
         name="streaming.workers",
-        text="streaming processes on this machine, each on the next higher ports; auto: one for each core, at most 8",
+        text="the number of streaming processes, on consecutive ports; auto starts one per core, up to 8",
         default=1, low=1, high=64, word="auto", bounds="1 .. 64, auto",
     ),
     _number(
-        "streaming.linger_ms", "a busy log collects messages for this long before it writes: fewer requests, more latency",
+        "streaming.linger_ms", "how long a busy log collects messages before it writes; longer means fewer requests and higher latency",
         0, 0, LONGEST_SPACING_MS,
     ),
     _number(
         "streaming.max_cost_per_month",
-        "dollars for the whole service's requests to its bucket, at S3's prices; busy logs write less often to stay within it",
+        "the service's monthly budget for bucket requests, in dollars at S3's prices; busy logs write less often to stay within it",
         None, 1, 1_000_000,
     ),
     _number(
@@ -195,7 +211,7 @@ _STREAMING = (
     ),
     _number(
         "streaming.direct_port",
-        "a second port, where busy Python clients go around gRPC; 0: off (by default any free one, on loopback only)",
+        "a second port on which busy Python clients bypass gRPC; 0 turns it off, and the default is a free port on loopback only",
         None, 0, 65_535,
     ),
 )  # fmt: skip

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from woodpecker.cli import catalog
 from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.help import summary
 from woodpecker.cli.main import app
 from woodpecker.config import SETTINGS
 
@@ -44,6 +45,14 @@ def test_help_fits_and_shortens_nothing(path):
         )
         if getattr(parameter, "is_flag", False):
             assert re.search(rf"{parameter.opts[0]}(,|  |\n)", text)
+
+
+@pytest.mark.parametrize("path", COMMANDS, ids=" ".join)
+def test_help_is_written_in_sentences(path):
+    command = COMMANDS[path]
+    assert re.fullmatch(r"[A-Z](?!.*\. ).*\.", summary(command)), "one sentence comes first"
+    for parameter in command.params:
+        assert re.fullmatch(r".+\.( \[.*\])?", parameter.help or ""), parameter.name
 
 
 def test_the_longest_variable_is_whole():

@@ -203,7 +203,9 @@ def consume(
 def subscribe(
     ctx: typer.Context,
     name: ChannelName,
-    cursor: Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the subscription.")],
+    cursor: Annotated[
+        str, typer.Argument(metavar="SUBSCRIPTION", help="The name of the subscription.")
+    ],
     start: FirstStart = None,
     ack: AckMode = Ack.AUTO,
     limit: Most = None,

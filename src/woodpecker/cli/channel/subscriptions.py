@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.subscription_admin import SubscriptionState
     from woodpecker.streaming.core.values import Position
 
-CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the subscription.")]
+CursorName = Annotated[
+    str, typer.Argument(metavar="SUBSCRIPTION", help="The name of the subscription.")
+]
 Counting = Annotated[
     float,
     typer.Option(

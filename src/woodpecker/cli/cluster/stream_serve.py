@@ -38,16 +38,16 @@ Kafka = Annotated[
     list[str] | None,
     typer.Option(
         metavar="[NAME@]HOST:PORT[=HOST:PORT]",
-        help="where Kafka's clients are served, as often as needed, or off; behind = what they are told "
-        "(WOODPECKER_STREAMING_KAFKA)",
+        help="Serve Kafka clients at this address, or off. The advertised address follows "
+        "=. Can be repeated. [env: WOODPECKER_STREAMING_KAFKA]",
     ),
 ]
-AsJson = Annotated[bool, typer.Option("--json", help="the ready line as JSON")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the ready line as JSON.")]
 
 
 def add_to(app: typer.Typer, node: typer.Typer) -> None:
     """Register the commands of this file; ``node``: the group that has those of nodes."""
-    group = Group(help="Coordinators: they say which node has what.")
+    group = Group(help="Run coordinators, which assign pchannels to streaming nodes.")
     group.callback()(_group)
     group.command("serve")(with_settings(COORDINATOR_FLAGS)(serve_coordinator))
     app.add_typer(group, name="coordinator")
@@ -59,7 +59,10 @@ def _group() -> None:
 
 
 def serve_coordinator(ctx: typer.Context, flags: dict[str, Any], as_json: AsJson = False) -> None:
-    """Run a coordinator until Ctrl-C or SIGTERM. Any number may run: one leads, the others stand by."""
+    """Run a coordinator until Ctrl-C or SIGTERM.
+
+    You can run any number of them. One is active and the others stand by.
+    """
     session: Session = ctx.obj
     session = session.with_flags(flags)
     settings = settings_of(session.config, coordinator=True, node=False)
@@ -69,7 +72,10 @@ def serve_coordinator(ctx: typer.Context, flags: dict[str, Any], as_json: AsJson
 def serve_node(
     ctx: typer.Context, flags: dict[str, Any], kafka: Kafka = None, as_json: AsJson = False
 ) -> None:
-    """Run a streaming node until Ctrl-C or SIGTERM: it serves the channels that it is given."""
+    """Run a streaming node until Ctrl-C or SIGTERM.
+
+    The node serves the pchannels that the coordinator assigns to it.
+    """
     session: Session = ctx.obj
     session = session.with_flags({**flags, **kafka_flag(kafka)})
     settings = settings_of(session.config, coordinator=False, node=True)
@@ -88,7 +94,9 @@ def settings_of(
     from woodpecker.server.roles.streaming_settings import STREAM, make_settings
 
     if config["read_only"]:
-        raise InvalidRequest(f"read_only is set ({config.source('read_only')}): a server writes")
+        raise InvalidRequest(
+            f"read_only is set ({config.source('read_only')}), but a server has to write"
+        )
 
     known = {name for name in SETTINGS if not name.startswith(("log.", "logstore."))}
     values = {

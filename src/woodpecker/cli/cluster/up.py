@@ -37,8 +37,8 @@ FLAGS = (
 )  # fmt: skip
 NODE = "standalone"
 LOST = (
-    "another `woodpecker up` took this store over and serves it; one of them is enough, for more "
-    "processes on one store see `woodpecker node serve`"
+    "another `woodpecker up` took this store over and now serves it. To run "
+    "several members on one store, start each with --advertise"
 )
 JOURNAL_PORT = 7100
 
@@ -47,37 +47,46 @@ Advertise = Annotated[
     str | None,
     typer.Option(
         metavar="HOST",
-        help="join the cluster of this store, whose members reach this one at HOST; auto: the address from which "
-        "it reaches the store",
+        help="Join the cluster on this store. Other members and clients reach this member "
+        "at HOST. With auto, it is the address from which this machine reaches the "
+        "store.",
     ),
 ]
 Directory = Annotated[
     Path | None,
     typer.Option(
-        "--dir", metavar="DIR", help="of a member: directory on a local disk for its journal"
+        "--dir",
+        metavar="DIR",
+        help="With --advertise, the directory on a local disk for the member's journal.",
     ),
 ]
 Name = Annotated[
     str,
     typer.Option(
         metavar="NAME",
-        help="of a member, never to change (default: the one in --dir, or a free one)",
+        help="With --advertise, the permanent name of the member. [default: the name saved "
+        "in --dir, or an unused one]",
     ),
 ]
 Host = Annotated[
     str | None,
     typer.Option(
         metavar="HOST",
-        help="where it listens for other shells and programs (default: as streaming.listen says; of a member: "
-        "what it advertises)",
+        help="The address to listen on. [default: the advertised host, or else the setting "
+        "streaming.listen]",
     ),
 ]
 Port = Annotated[
     int | None,
-    typer.Option(min=0, max=65_535, metavar="P", help="its port; 0: any that is free"),
+    typer.Option(
+        min=0,
+        max=65_535,
+        metavar="P",
+        help="The port for native clients and other members. 0 picks a free port.",
+    ),
 ]
 JournalPort = Annotated[
-    int, typer.Option(min=1, max=65_535, metavar="P", help="of a member's journal")
+    int, typer.Option(min=1, max=65_535, metavar="P", help="The port of the member's journal.")
 ]
 
 
@@ -96,11 +105,12 @@ def up(
     port: Port = None,
     journal_port: JournalPort = JOURNAL_PORT,
     kafka: Kafka = None,
-    as_json: Annotated[bool, typer.Option("--json", help="the ready line as JSON")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the ready line as JSON.")] = False,
 ) -> None:
-    """Run a whole streaming service, until Ctrl-C or SIGTERM. With --advertise: the same line on each machine.
+    """Run the streaming service until Ctrl-C or SIGTERM.
 
-    Kafka's clients are served at port 9092 if that is free, or where --kafka says.
+    To form a cluster, run it on each machine with the same --store and with --advertise. Kafka
+    clients are served on port 9092 if it is free, or at the address given with --kafka.
     """
     from woodpecker.cli.common.serving import run_server
 
@@ -109,7 +119,8 @@ def up(
     say = partial(say_ready, as_json=as_json or session.is_json)
     if session.config.source("streaming.advertise") != "default":
         raise InvalidRequest(
-            "streaming.advertise is of `woodpecker node serve`: give `up` --advertise HOST"
+            "the setting streaming.advertise applies only to `woodpecker node serve`: give "
+            "`up` --advertise HOST"
         )
     if advertise is None:
         _refuse_members_flags(directory, name)
@@ -149,11 +160,11 @@ def _refuse_members_flags(directory: Path | None, name: str) -> None:
     """Raises: InvalidRequest."""
     if directory is not None:
         raise InvalidRequest(
-            f"--dir is the journal of a member, which --advertise makes: for a service on this directory say "
-            f"--store {directory}"
+            "--dir holds the journal of a cluster member and needs --advertise. To keep "
+            f"the service's data in this directory, give --store {directory}"
         )
     if name:
-        raise InvalidRequest("--name is of a member, which --advertise makes")
+        raise InvalidRequest("--name names a cluster member and needs --advertise")
 
 
 def _member_settings(
@@ -172,14 +183,17 @@ def _member_settings(
         )
     if config["buffer"] is not None:
         raise InvalidRequest(
-            "--buffer keeps messages on the disk of one machine, where other members cannot read them: leave it out; "
-            "`woodpecker cluster mode quorum` keeps them on three"
+            "--buffer keeps messages on the disk of one machine, where other members "
+            "cannot read them: leave it out, and use `woodpecker cluster mode quorum` for "
+            "low latency"
         )
     at = advertised_host(advertise, session.store)
     listen = _listen(config, host or listening_host(at), port)
     port = int(listen.rpartition(":")[2])
     if port == 0:
-        raise InvalidRequest("--port 0: other members have to know the port; choose one")
+        raise InvalidRequest(
+            "--port 0 cannot be used with --advertise, because other members have to know the port"
+        )
     given = session.with_flags(
         {
             "streaming.node": "joining",
