@@ -46,11 +46,11 @@ def faster(text):
 
 
 class Prometheus(ServerProcess):
-    def __init__(self, directory):
+    def __init__(self, directory, rewrite=faster):
         self.url, self.files = f"http://127.0.0.1:{free_port()}", directory / "files"
         self.files.mkdir(parents=True)
         for name in ("prometheus.yaml", "alerts.yaml"):
-            (self.files / name).write_text(faster((MONITORING / name).read_text()))
+            (self.files / name).write_text(rewrite((MONITORING / name).read_text()))
         argv = [
             "prometheus",
             f"--config.file={self.files / 'prometheus.yaml'}",
@@ -210,8 +210,27 @@ async def watch(directory, service, operator, spare):
         await check_dead_member(prometheus, load, service, shell, spare)
 
 
-@pytest.mark.timeout(600)
-def test_alerts_fire_and_clear_and_the_dashboard_has_data(tmp_path):
+async def restart_each(directory, service):
+    prometheus = Prometheus(directory / "prometheus", lambda text: text.replace("15s", "500ms"))
+    alerts = 'ALERTS{alertname!~"Woodpecker(Disk|Journal)Fills"}'
+    prometheus.watch(service.servers)
+    try:
+        await prometheus.start()
+        await prometheus.until("sum(up)", {"": 3})
+        for member in service.servers:
+            await member.stop()
+            await prometheus.until(f'ALERTS{{member="{member.name}"}}', bool)
+            await member.start()
+            await prometheus.until(alerts, {})
+        fired = alerts.replace("{", '{alertstate="firing", ')
+        assert await prometheus.query(f"max_over_time({fired}[1h])") == {}
+    finally:
+        await prometheus.kill()
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """Three running members, the operator's login, and a fourth member that is not started."""
     files, location = make_certificates(tmp_path / "tls"), Location(str(tmp_path / "store"))
     location.create()
     flags = (
@@ -234,6 +253,16 @@ def test_alerts_fire_and_clear_and_the_dashboard_has_data(tmp_path):
     spare = service.servers.pop()
     try:
         service.start()
-        asyncio.run(watch(tmp_path, service, Login(tls=files), spare))
+        yield service, Login(tls=files), spare
     finally:
         service.close()
+
+
+@pytest.mark.timeout(600)
+def test_alerts_fire_and_clear_and_the_dashboard_has_data(tmp_path, cluster):
+    asyncio.run(watch(tmp_path, *cluster))
+
+
+@pytest.mark.timeout(600)
+def test_a_rolling_restart_is_noticed_but_raises_no_alert(tmp_path, cluster):
+    asyncio.run(restart_each(tmp_path, cluster[0]))
