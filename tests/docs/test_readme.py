@@ -10,7 +10,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-PROGRAM, *_ = blocks("README.md", "python")
+PROGRAM, WORKER = blocks("README.md", "python")
 COMMANDS, START, USE = blocks("README.md", "sh")
 
 
@@ -34,3 +34,4 @@ def test_the_service(shell: Shell) -> None:
     shell.serve(START, lambda line: line.startswith("ready: "))
     for times in (1, 2):
         assert shell.run(USE).splitlines()[-2 * times :] == ["paid", "packed"] * times
+    assert shell.run(WORKER, (sys.executable,)).splitlines() == ["b'paid'", "4"]
