@@ -9,7 +9,15 @@ from typing import Any
 
 from msgspec import structs
 
-from woodpecker.client import group_committer, retention, sealing, sessions, takeover, writer
+from woodpecker.client import (
+    group_committer,
+    retention,
+    sealing,
+    sessions,
+    takeover,
+    writer,
+    writer_control,
+)
 from woodpecker.codec import endmark, keys
 from woodpecker.core import collect as collect_rules
 from woodpecker.core import commands, fence_walk, outcomes, transitions
@@ -360,7 +368,7 @@ def resolve_judges_an_open_segment() -> Patches:
             return outcomes.Known.NOT_WRITTEN
         return judge(segment, token=token, seq=seq)
 
-    return [(writer, "judge", hasty)]
+    return [(writer_control, "judge", hasty)]
 
 
 @mutant("what had been handed to a store is unknown, not NotWritten", "object")
