@@ -120,10 +120,10 @@ def test_the_same_names_as_without_threads(name: str) -> None:
     mirrored = {
         n for n, value in vars(here).items() if not n.startswith("_") and inspect.isfunction(value)
     }
-    assert mirrored <= set(vars(there))
+    assert mirrored <= set(dir(there))
     ours_alone = {
         *("vcid", "pchannel", "session", "message", "check_batch", "keep_alive", "spawn"),
         "environment",
     }
-    missing = {n for n in vars(there) if not n.startswith("_")} - set(vars(here)) - ours_alone
+    missing = {n for n in dir(there) if not n.startswith("_")} - set(dir(here)) - ours_alone
     assert missing <= {"sleep_ms"}

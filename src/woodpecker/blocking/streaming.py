@@ -1,13 +1,12 @@
-"""The streaming service without asyncio: the same calls, each waiting for its answer.
+"""The streaming API without asyncio. It has the same calls, and each waits for its result.
 
-    with woodpecker.blocking.streaming.connect("localhost:7200") as client:
+    with woodpecker.blocking.streaming.connect("localhost:7300") as client:
         channel = client.create_channel("orders", exist_ok=True)
         with channel.producer() as producer:
             producer.send(b"paid")
         for message in channel.consume(): ...
 
-One event loop runs in one background thread per client; all handles of a client share it and may be used by
-many threads. A ``KeyboardInterrupt`` while waiting cancels the call, as cancelling does there.
+``woodpecker.blocking`` describes how threads, futures and ``KeyboardInterrupt`` behave.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ def connect(
     key: str | None = None,
     key_file: str | os.PathLike[str] | None = None,
 ) -> StreamingClient:
-    """Connect to a service; use it in ``with``. Arguments and errors: ``woodpecker.streaming.connect``."""
+    """Return a client to use in ``with``. See ``woodpecker.streaming.connect``."""
 
     async def make() -> client_module.StreamingClient:
         return streaming.connect(
@@ -100,10 +99,10 @@ def connect(
 
 
 class Standalone(Handle):
-    """A whole service in this process, over a store; see ``woodpecker.streaming.Standalone``.
+    """The blocking form of ``woodpecker.streaming.Standalone``, a service in this process.
 
     Args:
-        store: an open ``woodpecker.blocking.Client``, which stays the caller's.
+        store: An open ``woodpecker.blocking.Client``. You remain responsible for closing it.
     """
 
     def __init__(self, store: blocking.Client, *, mode: str | None = None) -> None:
@@ -114,7 +113,7 @@ class Standalone(Handle):
     def connect(
         self, *, timeout_s: float = client_module.TIMEOUT_S, name: str = ""
     ) -> StreamingClient:
-        """A client of this service; close it before the service."""
+        """Return a client of this service. Close it before the service stops."""
 
         async def make() -> client_module.StreamingClient:
             return self._inner.connect(timeout_s=timeout_s, name=name)
@@ -127,7 +126,7 @@ class Standalone(Handle):
         return self
 
     def close(self) -> None:
-        """Stop the service. Called by ``with``."""
+        """Stop the service. The end of a ``with`` block calls this method."""
         self._portal.let_go(self._leave)
 
     async def _leave(self) -> None:
@@ -152,7 +151,7 @@ def _opening(
 
 
 class StreamingClient(Shown, Handle):
-    """A connection to a service, see ``woodpecker.streaming.StreamingClient``. Safe from many threads."""
+    """The blocking form of ``woodpecker.streaming.StreamingClient``. It is thread-safe."""
 
     def __init__(
         self, inner: client_module.StreamingClient, portal: Portal, *, owns_portal: bool
@@ -164,7 +163,7 @@ class StreamingClient(Shown, Handle):
         self._lock = threading.Lock()
 
     def open(self) -> Self:
-        """Begin to follow who serves what; called by ``with``. Idempotent."""
+        """Start to discover the service's members. ``with`` calls this method."""
         self._portal.call(self._inner.open())
         return self
 
@@ -172,7 +171,7 @@ class StreamingClient(Shown, Handle):
         return self.open()
 
     def close(self) -> None:
-        """Let go of everything, end its thread. Idempotent. Close producers before."""
+        """Close the client and its thread. See ``woodpecker.streaming.StreamingClient.close``."""
         with self._lock, suppress(Closed):
             try:
                 self._portal.call(self._inner.close())
@@ -182,7 +181,7 @@ class StreamingClient(Shown, Handle):
 
     @property
     def trouble(self) -> str:
-        """What keeps a call from its answer, in words, while it is tried again; "": nothing now."""
+        """The reason why a call is being retried, or an empty string if there is none."""
         return self._inner.trouble
 
     create_channel = _opening(client_module.StreamingClient.create_channel)
@@ -201,7 +200,7 @@ class StreamingClient(Shown, Handle):
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
     ) -> list[Channel]:
-        """Create many channels, see ``woodpecker.streaming.StreamingClient.create_channels``."""
+        """Create many channels. See ``woodpecker.streaming.StreamingClient.create_channels``."""
         work = self._inner.create_channels(
             names,
             exist_ok=exist_ok,
@@ -220,7 +219,7 @@ class StreamingClient(Shown, Handle):
 
 
 class Channel(Shown):
-    """One named channel, see ``woodpecker.streaming.Channel``."""
+    """The blocking form of ``woodpecker.streaming.Channel``, a handle to a channel."""
 
     def __init__(self, inner: channel_module.Channel, portal: Portal) -> None:
         self._inner = inner
@@ -228,32 +227,32 @@ class Channel(Shown):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The name of the channel."""
         return self._inner.name
 
     @property
     def attributes(self) -> dict[str, str]:
-        """Free-form text kept with it."""
+        """The free-form text that is stored with the channel."""
         return self._inner.attributes
 
     @property
     def partitions(self) -> int:
-        """How many there were when it was opened."""
+        """The number of partitions when the handle was opened."""
         return self._inner.partitions
 
     @property
     def partition_number(self) -> int:
-        """3 for the partition ``orders:3``, and 0 for a whole channel."""
+        """The number of the partition, such as 3 for ``orders:3``. It is 0 for a whole channel."""
         return self._inner.partition_number
 
     @property
     def own_log(self) -> bool:
-        """Whether each partition has a log to itself."""
+        """Whether each partition has a log of its own."""
         return self._inner.own_log
 
     @property
     def retention_age_s(self) -> int | None:
-        """How long messages are kept; None means without limit."""
+        """How long messages are kept, or None if there is no limit."""
         return self._inner.retention_age_s
 
     @property
@@ -263,25 +262,25 @@ class Channel(Shown):
 
     @property
     def compaction(self) -> Compaction | None:
-        """The settings by which it is compacted, or None."""
+        """The compaction settings, or None if the channel is not compacted."""
         return self._inner.compaction
 
     @property
     def vcid(self) -> int:
-        """Its number, which is never used again."""
+        """The channel's number, which is never given to another channel."""
         return self._inner.vcid
 
     @property
     def pchannel(self) -> str:
-        """The log that it shares with other channels."""
+        """The name of the log that holds the channel."""
         return self._inner.pchannel
 
     def partition(self, number: int) -> Channel:
-        """One of them, as a channel."""
+        """Return a handle to one partition. Partitions are numbered from 0."""
         return Channel(self._inner.partition(number), self._portal)
 
     def producer(self, name: str | None = None) -> Producer:
-        """A producer, for ``with``; see ``woodpecker.streaming.Channel.producer``."""
+        """Return a producer to use in ``with``. See ``woodpecker.streaming.Channel.producer``."""
         return Producer(self._inner.producer(name), self._portal)
 
     @overload
@@ -315,7 +314,7 @@ class Channel(Shown):
         ticks: bool = False,
         credit_bytes: int | None = None,
     ) -> Walk[Any]:
-        """Messages one by one, see ``woodpecker.streaming.Channel.consume``."""
+        """Return an iterator over messages. See ``woodpecker.streaming.Channel.consume``."""
         inner = self._inner.consume(
             start, end=end, where=where, ticks=ticks, credit_bytes=credit_bytes
         )
@@ -329,7 +328,7 @@ class Channel(Shown):
         where: Where = ANYTHING,
         credit_bytes: int | None = None,
     ) -> Walk[list[Message]]:
-        """Messages in lists, see ``woodpecker.streaming.Channel.consume_batches``."""
+        """Iterate over lists of messages. See ``woodpecker.streaming.Channel.consume_batches``."""
         inner = self._inner.consume_batches(start, end=end, where=where, credit_bytes=credit_bytes)
         return Walk(inner, self._portal)
 
@@ -386,7 +385,7 @@ class Channel(Shown):
         ordered: Literal["key"] | None = None,
         prefetch: int | None = None,
     ) -> Subscription | SharedSubscription:
-        """Consume under a name, for ``with``; see ``woodpecker.streaming.Channel.subscribe``."""
+        """Return a subscription for ``with``. See ``woodpecker.streaming.Channel.subscribe``."""
         inner = self._inner.subscribe(
             cursor,
             shared=shared,
@@ -414,7 +413,7 @@ class Channel(Shown):
 
 
 class Producer(Shown, Handle):
-    """A producer of one channel, see ``woodpecker.streaming.Producer``. Safe from many threads."""
+    """The blocking form of ``woodpecker.streaming.Producer``. It is thread-safe."""
 
     def __init__(self, inner: producer_module.Producer, portal: Portal) -> None:
         self._inner = inner
@@ -423,11 +422,11 @@ class Producer(Shown, Handle):
 
     @property
     def name(self) -> str | None:
-        """Its name, if it was given one."""
+        """The name that was given to ``Channel.producer``, or None."""
         return self._inner.name
 
     def open(self) -> Self:
-        """Get a session; called by ``with``. Idempotent."""
+        """Register the producer with the channel's leader. ``with`` calls this method."""
         self._portal.call(self._inner.open())
         return self
 
@@ -448,10 +447,10 @@ class Producer(Shown, Handle):
         properties: PropertyInput | None = None,
         type: str | None = None,
     ) -> Future[Position]:
-        """Put one message in the queue; the future gives its position once it is durable.
+        """Queue one message, and return a future that gives its position once it is durable.
 
-        What ``woodpecker.streaming.Producer.submit`` would raise, the future raises here: Overloaded for a
-        full queue too (``ready()`` waits for room).
+        All errors of ``woodpecker.streaming.Producer.submit`` are set on the future. After
+        ``Overloaded``, call ``ready()`` to wait for room.
         """
         submit = functools.partial(
             self._inner.submit, payload, key=key, properties=properties, type=type
@@ -459,16 +458,16 @@ class Producer(Shown, Handle):
         return self._inbox.put(submit)
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
-        """A transaction, for ``with``; see ``woodpecker.streaming.Producer.transaction``."""
+        """Return a transaction for ``with``. See ``woodpecker.streaming.Producer.transaction``."""
         return Transaction(self._inner.transaction(keep_alive_s=keep_alive_s), self._portal)
 
     def close(self) -> None:
-        """Wait for all that was put in, and let go. Idempotent."""
+        """Wait for all queued messages, and close the producer. A second call has no effect."""
         self._portal.let_go(self._inner.close)
 
 
 class Transaction(Shown):
-    """Messages that stand or fall together, see ``woodpecker.streaming.Transaction``."""
+    """The blocking form of ``woodpecker.streaming.Transaction``. Use it in ``with``."""
 
     def __init__(self, inner: transaction_module.Transaction, portal: Portal) -> None:
         self._inner = inner
@@ -476,7 +475,7 @@ class Transaction(Shown):
 
     @property
     def position(self) -> Position | None:
-        """Of its first message, once committed."""
+        """The position of the first message after the commit, or None."""
         return self._inner.position
 
     send = mirror(transaction_module.Transaction.send)

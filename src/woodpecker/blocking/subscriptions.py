@@ -15,9 +15,10 @@ from woodpecker.streaming.core.values import Position
 
 
 class Subscription(Shown, Handle, Iterator[Message]):
-    """Consuming under a durable cursor, see ``woodpecker.streaming.Subscription``.
+    """The blocking form of ``woodpecker.streaming.Subscription``.
 
-    One thread iterates, any number acknowledge. After a ``KeyboardInterrupt`` it may be gone on with.
+    Only one thread may iterate, but any number may acknowledge. It stays usable after a
+    ``KeyboardInterrupt``.
     """
 
     def __init__(self, inner: subscription_module.Subscription, portal: Portal) -> None:
@@ -25,7 +26,7 @@ class Subscription(Shown, Handle, Iterator[Message]):
         self._portal = portal
 
     def open(self) -> Self:
-        """Take the cursor over; called by ``with``. Idempotent."""
+        """Create the subscription if it is new, and take it over. ``with`` calls this method."""
         self._portal.call(self._inner.open())
         return self
 
@@ -40,12 +41,12 @@ class Subscription(Shown, Handle, Iterator[Message]):
 
     @property
     def name(self) -> str:
-        """Of the cursor."""
+        """The name of the subscription."""
         return self._inner.name
 
     @property
     def position(self) -> Position:
-        """All below it is acknowledged; the next attach begins there."""
+        """The position below which everything is acknowledged. The next consumer starts there."""
 
         async def look() -> Position:
             return self._inner.position
@@ -54,7 +55,7 @@ class Subscription(Shown, Handle, Iterator[Message]):
 
     @property
     def lag(self) -> int:
-        """Entries of the log between ``position`` and the newest end known."""
+        """The number of log entries between ``position`` and the latest known end of the log."""
 
         async def look() -> int:
             return self._inner.lag
@@ -66,7 +67,7 @@ class Subscription(Shown, Handle, Iterator[Message]):
     wait_until = mirror(subscription_module.Subscription.wait_until)
 
     def close(self) -> None:
-        """Store what was acknowledged, and let go. Idempotent."""
+        """Store the acknowledgements and close the subscription. A second call has no effect."""
         self._portal.let_go(self._inner.close)
 
 
@@ -87,7 +88,7 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
         return self._inner.name
 
     def open(self) -> Self:
-        """Create the subscription if it is new, and join it; called by ``with``. Idempotent."""
+        """Create the subscription if it is new, and join it. ``with`` calls this method."""
         self._portal.call(self._inner.open())
         return self
 
@@ -105,7 +106,7 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
     flush = mirror(shared.SharedSubscription.flush)
 
     def close(self) -> None:
-        """Wait until acknowledgements are durable, and return all other messages. Idempotent."""
+        """Wait until the acknowledgements are durable, and hand back all other messages."""
         self._portal.let_go(self._inner.close)
 
 

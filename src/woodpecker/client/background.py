@@ -41,7 +41,16 @@ _log = logging.getLogger("woodpecker.background")
 
 @dataclass(slots=True, kw_only=True)
 class WorkReport:
-    """The work done by one call of ``run_once``. ``errors`` is keyed by log name."""
+    """What ``Client.run_background`` did.
+
+    Attributes:
+        logs: The number of logs that it worked on.
+        sealed: The number of segments that it sealed.
+        dropped: The number of trimmed segments that it removed from their logs.
+        paged: The number of pages that it wrote, to which manifests move their older segments.
+        deleted: The number of objects and files that it deleted.
+        errors: The error of each log on which the work failed, by the log's name.
+    """
 
     logs: int = 0
     sealed: int = 0

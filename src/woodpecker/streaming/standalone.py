@@ -29,21 +29,23 @@ def settings_for(store: Client) -> StreamSettings:
 
 
 class Standalone:
-    """Runs a streaming service in this process, on one store. Use it in ``async with``.
+    """A streaming service that runs in this process, on one store. Use it in ``async with``.
 
         async with wp.connect("file:///dir") as store, Standalone(store) as service:
             async with service.connect() as client:
                 channel = await client.create_channel("orders", exist_ok=True)
 
     Only one process at a time runs the service of a store, and the next one continues where it
-    stopped. A cluster can take the store over later, and the other way round.
-
-    Args:
-        store: an open client, which the caller closes.
-        mode: the mode for the logs of new pchannels, or None for the store's default.
+    stopped. A cluster can later take over the store, and so can a ``Standalone`` after a cluster.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:
+        """Prepare the service, which starts when you enter ``async with``.
+
+        Args:
+            store: An open client of the store. You remain responsible for closing it.
+            mode: The mode of the logs that the service creates. None uses the store's default.
+        """
         self._store = store
         self._mode = mode
         self._network: MemoryNetwork | None = None
@@ -51,7 +53,11 @@ class Standalone:
         self._member: Member | None = None
 
     def connect(self, *, timeout_s: float = TIMEOUT_S, name: str = "") -> StreamingClient:
-        """A client of this service, not open yet; close it before the service."""
+        """Return a client of this service, to use in ``async with``.
+
+        Close the client before the service stops. The arguments are those of
+        ``woodpecker.streaming.connect``.
+        """
         if self._network is None:
             raise Closed("this service does not run: start it by `with` (`async with` for asyncio)")
         return StreamingClient(

@@ -1,8 +1,7 @@
-"""A channel, as users see it."""
+"""The handle through which users produce to a channel and consume from it."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -11,11 +10,12 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.lanes import Lanes
-from woodpecker.streaming.client.messages import Message, Tick, TickSignal, as_where
+from woodpecker.streaming.client.messages import Message, TickSignal, as_where
 from woodpecker.streaming.client.partitioned import (
     PartitionedBatches,
     PartitionedConsumption,
@@ -32,17 +32,9 @@ from woodpecker.streaming.client.places import (
 )
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.queue_admin import QueueAdmin
 from woodpecker.streaming.client.shared import SharedSubscription
 from woodpecker.streaming.client.shared_opening import SharedOptions
-from woodpecker.streaming.client.subscription_admin import (
-    Lag,
-    SubscriptionAdmin,
-    SubscriptionState,
-    sum_of,
-)
 from woodpecker.streaming.client.subscriptions import Subscription
-from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -53,77 +45,82 @@ if TYPE_CHECKING:
     from woodpecker.arrow.stream import ArrowStream
 
 
-class Channel(QueueAdmin):
-    """One named channel. Cheap: make as many as you like.
+class Channel(ChannelAdmin):
+    """A handle to a channel, or to one of its partitions.
 
-    It stands for what had this name when it was opened: when that is deleted, calls raise NotFound, even if
-    another channel gets the name.
+    Handles are cheap and do not need to be closed. If the channel is deleted, the handle's calls
+    raise ``NotFound``, even if a new channel gets the same name.
+
+    A position or a seq belongs to one partition. A channel with several partitions refuses it with
+    ``InvalidRequest``, so call ``partition`` first. Times are valid in all partitions.
 
     Attributes:
-        name: of the channel.
-        attributes: free-form text kept with it.
-        retention_age_s: how long messages are kept; None: without limit.
-        partitions: how many there were when it was opened. Messages with the same key go to the same one, and
-            each keeps its order.
+        name: The name of the channel.
+        attributes: The free-form text that is stored with the channel.
+        retention_age_s: How long messages are kept, or None if there is no limit.
+        partitions: The number of partitions when the handle was opened.
     """
+
+    _parts: Sequence[Channel]
 
     def __init__(
         self, env: Environment, lanes: Lanes, info: ChannelInfo, others: Sequence[ChannelInfo] = ()
     ) -> None:
-        """Made by the client. ``others``: partitions above 0; none: this is one partition."""
+        """Internal: the client creates handles. ``others`` are the partitions from 1 on."""
         self._parts = [Channel(env, lanes, one) for one in (info, *others)] if others else []
-        self.partitions = 1 + len(others)
         super().__init__(env, lanes, (info, *others))
-        self._info = info
-        self.name = info.name
         self.attributes = dict(info.attributes)
         self.retention_age_s = info.retention_age_s
 
     @property
     def vcid(self) -> int:
-        """Its number, never used again."""
+        """The channel's number, which is never given to another channel."""
         return self._info.vcid
 
     @property
     def pchannel(self) -> str:
-        """What it shares with other channels: an owner, and an order of ticks."""
+        """The name of the log that holds it. Channels in one log share a leader and a clock."""
         return self._info.pchannel
 
     @property
     def partition_number(self) -> int:
-        """3 for the partition ``orders:3``, and 0 for a whole channel."""
+        """The number of the partition, such as 3 for ``orders:3``. It is 0 for a whole channel."""
         return int(self.name.rpartition(":")[2]) if self._info.topic else 0
 
     @property
     def own_log(self) -> bool:
-        """Whether each partition has a log to itself."""
+        """Whether each partition has a log of its own."""
         return self._info.own_log
 
     @property
     def compaction(self) -> Compaction | None:
-        """The settings by which it is compacted, or None. Ask the whole channel, not a partition."""
+        """The compaction settings, or None. Read this from the whole channel, not a partition."""
         return compaction_of(self._info)
 
     @property
     def retention_bytes(self) -> int | None:
-        """The size limit of each partition, or None. Ask the whole channel, not a partition."""
+        """The size limit of each partition, or None. Read this from the whole channel."""
         return policy_of(self._info.attributes).retention_bytes
 
     def __repr__(self) -> str:
         return f"<Channel {self.name!r}, number {self.vcid} on {self.pchannel}>"
 
     def partition(self, number: int) -> Channel:
-        """One of its partitions, as a channel. Raises: InvalidRequest: there is no such one."""
+        """Return a handle to one partition. Partitions are numbered from 0.
+
+        Raises:
+            InvalidRequest: There is no such partition.
+        """
         if not 0 <= number < self.partitions:
             raise InvalidRequest(f"channel {self.name!r} has partitions 0 to {self.partitions - 1}")
         return self._parts[number] if self._parts else self
 
     def producer(self, name: str | None = None) -> Producer:
-        """A producer, for ``async with``.
+        """Return a producer for this channel, to use in ``async with``.
 
         Args:
-            name: a producer of the same name that is still at work is fenced, and what it left open is
-                aborted; None: a producer of its own.
+            name: A name for the producer. Opening it fences any earlier producer with that name and
+                aborts that producer's open transactions. A producer without a name fences nobody.
         """
         if self._parts:
             names = [name and f"{name}:{number}" for number in range(self.partitions)]
@@ -162,17 +159,23 @@ class Channel(QueueAdmin):
         ticks: bool = False,
         credit_bytes: int | None = None,
     ) -> Consumption[Any]:
-        """Messages from ``start`` on, one by one; asked for when the first one is awaited.
+        """Return an async iterator over the messages from ``start`` on.
+
+        Nothing is requested from the service until you start to iterate.
 
         Args:
-            start: "earliest" | "latest" | position (with that message; ``position.after()``: behind it) |
-                seq | datetime with a time zone or ``Tick``: the first message at or after that time.
-            end: exclusive: position | seq | datetime | ``Tick`` | "tail": what is there when it begins.
-                None: never.
-            where: only these messages.
-            ticks: also give a ``TickSignal`` from time to time: no message at or below it will come.
-            credit_bytes: how much may be on its way; 4 MiB by default.
-        Raises: InvalidRequest: not a place. While iterating: see ``Consumption``.
+            start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. A message's position
+                includes that message, and ``position.after()`` starts after it. A ``Tick``, or a
+                datetime with a time zone, selects the first message at or after that time.
+            end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"`` for the
+                end of the channel at the start of the read. With None, the iterator waits for new
+                messages forever.
+            where: A filter that the server applies.
+            ticks: Also yield a ``TickSignal`` from time to time. This needs a single partition.
+            credit_bytes: How much the server may send ahead. The default is 4 MiB.
+        Raises:
+            InvalidRequest: ``start`` or ``end`` is invalid. ``Consumption`` lists the errors during
+                iteration.
         """
         if self._parts:
             if ticks:
@@ -191,7 +194,11 @@ class Channel(QueueAdmin):
         where: Where = ANYTHING,
         credit_bytes: int | None = None,
     ) -> BatchConsumption:
-        """As ``consume``, in lists: messages that were written together, or all of a transaction."""
+        """Return an async iterator over lists of messages, which is faster than ``consume``.
+
+        Each list holds messages that were written together, or a whole transaction. The arguments
+        and errors are those of ``consume``.
+        """
         if self._parts:
             return self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
         asked = self._asked(start, end, where, ticks=False)
@@ -211,9 +218,9 @@ class Channel(QueueAdmin):
     ) -> ArrowStream:
         """Return the messages of all partitions as a table for any Arrow consumer.
 
-        ``start``, ``end`` and ``where`` are those of ``consume``, but a table never waits: it ends
-        at the present tail, or before an open Kafka transaction. ``woodpecker.Log.to_arrow``
-        describes the other arguments and the errors.
+        ``start``, ``end`` and ``where`` work as in ``consume``, but a table never waits. It ends at
+        the current tail, or before an open Kafka transaction. ``Log.to_arrow`` describes the other
+        arguments and the errors.
         """
         require_pyarrow()
         from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
@@ -293,23 +300,30 @@ class Channel(QueueAdmin):
         ordered: Literal["key"] | None = None,
         prefetch: int | None = None,
     ) -> Subscription | SharedSubscription:
-        """Consume under a name, for ``async with``; what is not acknowledged comes again.
+        """Return a subscription, whose progress the service stores. Use it in ``async with``.
 
-        An ordinary subscription has one consumer, and a new one fences the old. A shared one divides
-        its messages among any number of workers. The options from ``ack_wait_s`` on need
-        ``shared=True``. One that is left out stays as the subscription has it.
+        Messages that are not acknowledged are delivered again. An ordinary subscription has one
+        consumer, and a new consumer fences the old one. A shared subscription divides its messages
+        among any number of workers.
+
+        The options from ``ack_wait_s`` on need ``shared=True``. If you leave one out, the
+        subscription keeps its stored value.
 
         Args:
-            cursor: its name in the channel.
-            start: where it begins if it is new; see ``consume``.
-            where: only these messages; it is kept with the subscription and cannot change.
-            ack_wait_s: how long a worker has for a message; 30 at first.
-            max_deliveries: a message that fails so often becomes a dead letter; at first 0, no limit.
-            dead_letters: the channel for dead letters, which is created if it is missing. At first,
-                and with "", they are dropped.
-            ordered: "key" delivers the messages of a key one after another. It cannot change.
-            prefetch: how many messages this worker fetches ahead. None adapts that to its speed.
-        Raises: InvalidRequest: a bad option.
+            cursor: The name of the subscription within the channel.
+            shared: Return a ``SharedSubscription`` instead of a ``Subscription``.
+            start: Where a new subscription starts, as in ``consume``.
+            where: A filter. It is stored with the subscription and cannot change.
+            ack_wait_s: How long a worker has to finish a message. A new subscription has 30.
+            max_deliveries: A message that fails this many times becomes a dead letter. A new
+                subscription has 0, which means no limit.
+            dead_letters: The channel for dead letters, which is created if it is missing. A new
+                subscription has ``""``, which drops them.
+            ordered: With ``"key"``, the messages of each key are delivered one after another. This
+                cannot change.
+            prefetch: How many messages this worker fetches ahead. None adapts to its speed.
+        Raises:
+            InvalidRequest: An option is invalid.
         """
         options = SharedOptions(
             ack_wait_s=ack_wait_s,
@@ -337,101 +351,18 @@ class Channel(QueueAdmin):
         begin = parse_lasting_start(start, self._env.runtime.now_us())
         return Subscription(self._env, lane, self._info, cursor, begin, kept)
 
-    async def subscriptions(self) -> list[SubscriptionState]:
-        """Those that there are, by name. Raises: Unavailable, NotFound: the channel was deleted."""
-        if self._parts:
-            found = await asyncio.gather(*(part.subscriptions() for part in self._parts))
-            states = [replace(one, partition=at) for at, each in enumerate(found) for one in each]
-            return sorted(states, key=lambda state: (state.name, state.partition))
-        return await self._standing.all()
-
-    async def lag(self, cursor: str, *, count_for_s: float = 5.0) -> Lag:
-        """What a subscription has before it, counted by reading it, for so long at most.
-
-        Raises: NotFound, Unavailable; OutOfRange: what comes next is not kept any more.
-        """
-        if self._parts:
-            counting = (part.lag(cursor, count_for_s=count_for_s) for part in self._parts)
-            return sum_of(await asyncio.gather(*counting))
-        return await self._standing.lag(cursor, count_for_s)
-
-    async def count(self, start: StartInput = "earliest", *, count_for_s: float = 5.0) -> Lag:
-        """Count messages from ``start`` (see ``consume``) to the end by reading them, for so long at most.
-
-        Raises: NotFound, Unavailable; InvalidRequest: not a place.
-        """
-        if self._parts:
-            self._check_places(start)
-            counting = (part.count(start, count_for_s=count_for_s) for part in self._parts)
-            return sum_of(await asyncio.gather(*counting))
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        return await self._standing.count_from(begin, count_for_s)
-
-    async def reset_subscription(self, cursor: str, start: StartInput) -> Position:
-        """Let a subscription go on from another place; a consumer that has it open gets Fenced.
-
-        Args:
-            start: see ``consume``.
-        Returns: the place; of several partitions that in the first one.
-        Raises: NotFound: no such subscription; InvalidRequest: not a place; OutOfRange, Unavailable.
-        """
-        if self._parts:
-            self._check_places(start)
-            moved = (part.reset_subscription(cursor, start) for part in self._parts)
-            return (await asyncio.gather(*moved))[0]
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        return await self._standing.reset(cursor, begin)
-
-    async def trim(
-        self,
-        before: StartInput,
-        *,
-        dry_run: bool = False,
-        hold: bool = False,
-        count_for_s: float = 5.0,
-    ) -> ChannelTrim:
-        """Let the channel begin later: what is older is not shown any more, to nobody.
-
-        Its bytes go when all channels of the same log have let go of them, or aged beyond them.
-
-        Args:
-            before: the first message to keep, see ``consume``. What was written as one goes as one.
-            dry_run: tell what would go, and change nothing.
-            hold: stop at the subscription that is furthest behind.
-            count_for_s: count what goes for so long at most.
-        Raises: NotFound, Unavailable; InvalidRequest: not a place, or no right to manage the channel;
-            OutOfRange: it lies beyond the end.
-        """
-        if self._parts:
-            self._check_places(before)
-            trims = (
-                part.trim(before, dry_run=dry_run, hold=hold, count_for_s=count_for_s)
-                for part in self._parts
-            )
-            return all_of(await asyncio.gather(*trims))
-        begin = parse_lasting_start(before, self._env.runtime.now_us())
-        return await trim(
-            self._standing, begin, dry_run=dry_run, hold=hold, count_for_s=count_for_s
-        )
-
-    async def delete_subscription(self, cursor: str) -> None:
-        """Forget a subscription, so that it holds nothing back; one that is not there is no error."""
-        for part in self._parts:
-            await part.delete_subscription(cursor)
-        if not self._parts:
-            await self._standing.delete(cursor)
-
-    @property
-    def _standing(self) -> SubscriptionAdmin:
-        return self._admin_of(self._info)
-
     async def read_point(self, *, stable: bool = False) -> Position:
-        """Where one must have read to, to have seen all that was acknowledged before this call.
+        """Return the position up to which you must read to see every acknowledged message.
 
-        With ``stable``, return how far one can read without waiting for an open Kafka transaction.
+        It covers all messages, from any producer, that were acknowledged before this call.
 
-        Raises: Unavailable: no owner could tell in time. NotFound: the channel was deleted.
-            InvalidRequest: it has several partitions, each with its own.
+        Args:
+            stable: Return how far you can read without waiting for an open Kafka transaction
+                instead.
+        Raises:
+            InvalidRequest: The channel has several partitions.
+            NotFound: The channel was deleted.
+            Unavailable: No leader answered in time.
         """
         if self._parts:
             raise one_partition(self.name, self.partitions, "a read point")
@@ -449,12 +380,6 @@ class Channel(QueueAdmin):
             for part in self._parts
         ]
         return PartitionedBatches(self._env.runtime, each)
-
-    def _check_places(self, *places: StartInput | StopInput) -> None:
-        """Times are the same in all partitions, positions are not. Raises: InvalidRequest."""
-        for place in places:
-            if isinstance(place, Position | int) and not isinstance(place, Tick):
-                raise one_partition(self.name, self.partitions, f"the position {place}")
 
     def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
         return Asked(

@@ -1,4 +1,4 @@
-"""The way in: channels of one streaming service."""
+"""The client that creates, opens, lists and deletes the channels of one streaming service."""
 
 from __future__ import annotations
 
@@ -41,10 +41,13 @@ CREATE_AT_ONCE = 128
 
 
 class StreamingClient:
-    """A connection to a streaming service; use it in ``async with``, or ``open`` and ``close`` it.
+    """A connection to a streaming service, as returned by ``woodpecker.streaming.connect``.
 
-    It finds out by itself who serves what, and follows when that changes.
-    Concurrency: any number of tasks of one event loop; not thread-safe (see ``woodpecker.blocking``).
+    Use it in ``async with``, or call ``open`` and ``close``. The client finds the leader of each
+    channel and follows changes of leader by itself.
+
+    Any number of tasks of one event loop may share a client. For threads, use
+    ``woodpecker.blocking.streaming``.
     """
 
     def __init__(
@@ -57,13 +60,13 @@ class StreamingClient:
         runtime: Runtime | None = None,
         settings: StreamSettings = DEFAULTS,
     ) -> None:
-        """Made by ``woodpecker.streaming.connect`` and by ``woodpecker up``.
+        """Internal: use ``woodpecker.streaming.connect`` or ``Standalone.connect`` instead.
 
         Args:
-            dialer: reaches addresses; closed with the client.
-            addresses: of coordinators or nodes; one that answers is enough.
-            timeout_s: for how long a call or a message is tried before it fails.
-            name: shown to those it talks to.
+            dialer: Opens connections, and is closed with the client.
+            addresses: Addresses of coordinators or nodes. One that responds is enough.
+            timeout_s: How long a call or a message is retried before it fails.
+            name: The name that this client shows to the service.
         """
         if not addresses:
             raise InvalidRequest("give the address of at least one coordinator or node")
@@ -86,7 +89,10 @@ class StreamingClient:
         return f"<StreamingClient of {', '.join(self._env.routing.given)}{state}>"
 
     async def open(self) -> Self:
-        """Begin to follow which node serves what; ``async with`` calls it. It waits for no answer. Idempotent."""
+        """Start to discover the service's members, without waiting for an answer.
+
+        ``async with`` calls this method. A second call has no effect.
+        """
         if self._is_closed:
             raise Closed("this client is closed; connect again")
         if self._lanes is None:
@@ -95,9 +101,11 @@ class StreamingClient:
         return self
 
     async def close(self) -> None:
-        """Let go of everything. Idempotent. Close producers and subscriptions before.
+        """Close all connections. A second call has no effect.
 
-        What open producers were given is waited for, up to ten seconds; what is left then is logged.
+        Close your producers and subscriptions first. If a producer is still open, the client waits
+        up to ten seconds for its queued messages. It reports any that are left in a
+        ``RuntimeWarning``.
         """
         await self._env.senders.see_off()
         lanes, self._lanes = self._lanes, None
@@ -116,12 +124,12 @@ class StreamingClient:
 
     @property
     def environment(self) -> Environment:
-        """What its parts share; for the tools of this package."""
+        """Internal: the state that the client's parts share, for the tools of this package."""
         return self._env
 
     @property
     def trouble(self) -> str:
-        """What keeps a call from its answer, in words, while it is tried again; "": nothing now."""
+        """The reason why a call is being retried, or an empty string if there is none."""
         return self._env.routing.trouble
 
     # --- channels ---
@@ -138,19 +146,27 @@ class StreamingClient:
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
     ) -> Channel:
-        """Create a channel.
+        """Create a channel and return it.
 
         Args:
-            exist_ok: open it instead if it is there; its options stay as they are.
-            retention_age_s: how long messages are kept at least; None: without limit.
-            attributes: free-form text kept with the channel.
-            partitions: it is spread over so many logs, where there are; messages with the same key go to the
-                same one, and each keeps its order. ``alter_channel`` adds more.
-            own_log: each partition gets a log for itself. That suits a large channel, whose messages
-                then need not be copied into an archive.
-            compact: keep only the newest message of each key, and refuse messages without a key.
-            retention_bytes: the size of a partition above which its oldest messages are removed.
-        Raises: AlreadyExists; InvalidRequest: bad name or option; Unavailable, OutcomeUnknown.
+            name: The name of the channel.
+            exist_ok: If the channel exists, open it and leave its options unchanged.
+            retention_age_s: The minimum time for which messages are kept. None keeps them forever.
+            attributes: Free-form text to store with the channel.
+            partitions: The number of partitions, which are spread over the service's logs. Messages
+                with the same key go to the same partition, and each partition keeps its order.
+                ``alter_channel`` can add more.
+            own_log: Give each partition a log of its own. This suits a large channel, whose
+                messages then need not be copied into an archive.
+            compact: Keep only the newest message of each key, and refuse messages without a key.
+                Pass a ``Compaction`` to change the default settings.
+            retention_bytes: The size of a partition above which its oldest messages are removed.
+        Raises:
+            AlreadyExists: The channel exists, and ``exist_ok`` is false.
+            InvalidRequest: The name or an option is invalid.
+            Unavailable: The service is unreachable.
+            OutcomeUnknown: The channel may have been created. Repeat the call with
+                ``exist_ok=True``.
         """
         settings = settings_in(compact)
         request = CreateChannel(
@@ -183,11 +199,11 @@ class StreamingClient:
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
     ) -> list[Channel]:
-        """Create many channels, as ``create_channel`` does one; much faster than one after the other.
+        """Create many channels concurrently, and return them in the order of ``names``.
 
-        Returns: a handle for each name, in order.
-        Raises: as ``create_channel``, for the first that fails. Names are looked at before; else those before
-            it, and some after it, are there: repeat it with ``exist_ok``.
+        This is much faster than calling ``create_channel`` in a loop, and has the same options and
+        errors. All names are validated before any channel is created. After any other error, some
+        of the channels exist, so repeat the call with ``exist_ok=True``.
         """
         if isinstance(names, str):
             raise InvalidRequest(f"names={names!r}: give several names, or call create_channel")
@@ -217,7 +233,12 @@ class StreamingClient:
         return [made[number] for number in range(len(wanted))]
 
     async def open_channel(self, name: str) -> Channel:
-        """Open an existing channel, or one of its partitions: ``orders:3``. Raises: NotFound, Unavailable."""
+        """Open an existing channel, or one of its partitions with a name such as ``orders:3``.
+
+        Raises:
+            NotFound: There is no such channel.
+            Unavailable: The service is unreachable.
+        """
         lanes = self._check()
         first, *others = await locate(self._env, name)
         return Channel(self._env, lanes, first, others)
@@ -232,16 +253,21 @@ class StreamingClient:
         compact: bool | Compaction | None = None,
         retention_bytes: int | None = None,
     ) -> Channel:
-        """Change a channel; what is not given stays as it is.
+        """Change the given options of a channel, and return a new handle to it.
 
         Args:
-            partitions: it gets so many, never fewer. Keys go to other partitions then; what is in the channel stays
-                where it is. Who has it open goes on with those there were.
-            retention_age_s: how long messages are kept at least, from now on; 0: without limit.
-            attributes: those that change.
-            compact: turns compaction on or off. Retention by age and by size stays as it is.
-            retention_bytes: as in ``create_channel``; 0: without limit.
-        Raises: InvalidRequest. NotFound. AlreadyExists: another channel has the name of a new partition.
+            name: The name of the channel.
+            partitions: The new number of partitions, which cannot be lower than before. Keys then
+                map to other partitions, but existing messages do not move. Handles that are already
+                open keep using the old number.
+            retention_age_s: The minimum time for which messages are kept. 0 removes the limit.
+            attributes: The attributes to add or replace. The others are kept.
+            compact: Turn compaction on or off. This does not change retention by age or size.
+            retention_bytes: The size limit of each partition. 0 removes the limit.
+        Raises:
+            InvalidRequest: An option is invalid.
+            NotFound: There is no such channel.
+            AlreadyExists: Another channel has the name that a new partition needs.
         """
         self._check()
         settings = settings_in(compact)
@@ -264,7 +290,11 @@ class StreamingClient:
         return Channel(self._env, lanes, info, (await partitions_of(self._env, info))[1:])
 
     async def list_channels(self, prefix: str = "") -> list[str]:
-        """Names of the channels beginning with ``prefix``, sorted. Raises: Unavailable."""
+        """Return the sorted names of the channels that start with ``prefix``.
+
+        Raises:
+            Unavailable: The service is unreachable.
+        """
         self._check()
         names: list[str] = []
         while True:
@@ -275,9 +305,13 @@ class StreamingClient:
                 return names
 
     async def delete_channel(self, name: str, *, missing_ok: bool = False) -> None:
-        """Delete a channel with all of its messages, transactions and cursors.
+        """Delete a channel with all its messages, transactions and subscriptions.
 
-        Raises: NotFound: it never was there, unless ``missing_ok``. Unavailable, OutcomeUnknown.
+        Raises:
+            NotFound: There is no such channel, and ``missing_ok`` is false.
+            Unavailable: The service is unreachable.
+            OutcomeUnknown: The channel may have been deleted. Repeat the call with
+                ``missing_ok=True``.
         """
         self._check()
         request = DeleteChannel(name=name, request=self._env.runtime.token())
@@ -296,15 +330,23 @@ class StreamingClient:
         type: str = "",
         resources: Iterable[str] = (),
     ) -> dict[str, Position]:
-        """Send one message to several channels: to all of them, once each, or to none.
+        """Send one message to several channels, so that all of them get it once or none does.
 
         Args:
-            channels: at most 1,000 names.
-            payload: at most 64 KiB.
-            key: names the broadcast: with the same key it is done once, and answered again.
-            resources: two broadcasts that share one of these have one order on all channels.
-        Returns: a position for each channel; one deleted meanwhile has none.
-        Raises: NotFound, InvalidRequest: refused whole. Unavailable, OutcomeUnknown: repeat it with that key.
+            channels: The names of up to 1,000 channels.
+            payload: Up to 64 KiB of bytes.
+            key: An id for this broadcast. Repeating a key returns the first result and sends
+                nothing.
+            type: The type of the message.
+            resources: Names of your choice. Broadcasts that share one of them appear in the same
+                order in every channel.
+        Returns:
+            The message's position in each channel, by name. A channel that was deleted during the
+            call is left out.
+        Raises:
+            NotFound, InvalidRequest: The broadcast was refused, and no channel got the message.
+            Unavailable, OutcomeUnknown: The service did not answer. Repeat the call with the same
+                key.
         """
         self._check()
         request = Broadcast(

@@ -82,15 +82,18 @@ class Deliveries:
 
 
 class Consumption(Closing, Generic[Item]):
-    """Async iterator over messages, and ticks if asked for; what ``channel.consume`` returns.
+    """An async iterator over the messages of a channel, as returned by ``Channel.consume``.
 
-    Leaving the loop and dropping it releases everything; ``aclose`` (or ``async with``) does it at once.
-    It waits for as long as it takes: for messages, and for a node to serve the channel.
-    Raises, while iterating:
-        OutOfRange: the start, or what comes next, is not kept any more (``earliest``).
-        NotFound: the channel was deleted. Corrupt: stored bytes fail their checks.
-    Cancellation: at any point, nothing is lost: go on with the same iterator.
-    Concurrency: one task at a time.
+    It waits without a time limit, both for messages and for the channel to have a leader. Only one
+    task at a time may iterate. A cancellation loses nothing, and you can continue with the same
+    iterator.
+
+    Its resources are released when you drop it. ``aclose`` or ``async with`` releases them at once.
+
+    Raises:
+        OutOfRange: The next message has been removed. ``earliest`` is the first seq that is left.
+        NotFound: The channel was deleted.
+        Corrupt: Stored data is damaged.
     """
 
     def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
@@ -116,13 +119,16 @@ class Consumption(Closing, Generic[Item]):
         return message
 
     async def aclose(self) -> None:
-        """Stop and release everything. Idempotent."""
+        """Stop consuming and release the iterator's resources. A second call has no effect."""
         self._messages = iter(())
         self._deliveries.close()
 
 
 class BatchConsumption(Closing):
-    """As ``Consumption``, giving lists: what was written together, or of one transaction. Never empty."""
+    """An async iterator over lists of messages, as returned by ``Channel.consume_batches``.
+
+    A list is never empty. In all other respects this behaves like ``Consumption``.
+    """
 
     def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
         self._deliveries = Deliveries(lane, asked, credit_bytes)
@@ -139,5 +145,5 @@ class BatchConsumption(Closing):
                 return delivery.messages
 
     async def aclose(self) -> None:
-        """Stop and release everything. Idempotent."""
+        """Stop consuming and release the iterator's resources. A second call has no effect."""
         self._deliveries.close()

@@ -1,4 +1,4 @@
-"""Messages as users give and get them, and how they stand in columns on the wire."""
+"""The messages that users send and receive, and their columns on the wire."""
 
 from __future__ import annotations
 
@@ -21,13 +21,20 @@ PLAIN = frozenset({bytes})
 
 
 class Tick(int):
-    """A place in time to start or end at: microseconds since 1970, as the ticks of messages are."""
+    """A time in microseconds since 1970, to use as the ``start`` or ``end`` of a read.
+
+    Write ``Tick(message.tick)``, because a plain integer would mean a seq.
+    """
 
     __slots__ = ()
 
 
 class TickSignal(NamedTuple):
-    """Nothing at or below ``tick`` will come any more; given by ``consume(ticks=True)``."""
+    """A promise that no more messages will arrive up to a time. See ``Channel.consume``.
+
+    Attributes:
+        tick: Every later message has a tick above this one.
+    """
 
     tick: int
 
@@ -35,14 +42,16 @@ class TickSignal(NamedTuple):
 class Message:
     """One message of a channel.
 
-    Make one to send it: ``Message(b"paid", key=b"7", type="event", properties={"k": b"v"})``. One that was
-    received has a position.
+    Consumers receive messages. You can also create them to send, as in
+    ``Message(b"paid", key=b"7", type="event")``.
 
     Attributes:
-        payload: 0 to 64 MiB.
-        key: up to 4 KiB, or None.
-        type: a word of yours, or None.
-        is_ephemeral: sent to those who listened at that moment only; it is not stored.
+        payload: Up to 64 MiB of bytes.
+        key: Up to 4 KiB of bytes, or None.
+        type: A label of your choice, up to 256 characters, or None.
+        tick: The time that the leader gave the message, in microseconds since 1970. It is -1 in a
+            message that you created.
+        is_ephemeral: Whether it was sent only to connected consumers, without being stored.
     """
 
     _partition: int
@@ -61,15 +70,16 @@ class Message:
         properties: PropertyInput | None = None,
         type: str | None = None,
     ) -> None:
-        """Make a message to send.
+        """Create a message to send.
 
         Args:
-            payload: any bytes-like; what is not bytes is copied.
-            key: str is UTF-8. Empty is none.
-            properties: a mapping, or pairs of unique names; str is UTF-8. No name may begin with a zero byte.
-            type: text. Empty is none.
+            payload: A bytes-like object. It is copied unless it is ``bytes``.
+            key: Bytes, or a string that is encoded as UTF-8. An empty key means no key.
+            properties: A mapping, or pairs with unique names. Strings are encoded as UTF-8. A name
+                must not start with a zero byte.
+            type: A label by which consumers can filter. An empty type means no type.
         Raises:
-            InvalidRequest: a value of another kind.
+            InvalidRequest: An argument has the wrong type.
         """
         if not isinstance(payload, bytes | bytearray | memoryview):
             raise InvalidRequest(f"a payload must be bytes-like, not {payload.__class__.__name__}")
@@ -83,36 +93,44 @@ class Message:
 
     @classmethod
     def tombstone(cls, key: Text) -> Self:
-        """Make a message that deletes a key in a compacted channel. Raises: InvalidRequest."""
+        """Create a message that deletes a key in a compacted channel.
+
+        Raises:
+            InvalidRequest: The key is empty.
+        """
         if not key:
             raise InvalidRequest(f"a tombstone needs a key, not {key!r}")
         return cls(b"", key=key, properties=((TOMBSTONE, b""),))
 
     @property
     def is_tombstone(self) -> bool:
-        """Whether it deletes its key. Its payload is then empty, and Kafka clients see a null."""
+        """Whether the message deletes its key. Its payload is then empty, or null in Kafka."""
         return is_tombstone(self.payload, self._properties)
 
     @property
     def properties(self) -> dict[bytes, bytes]:
-        """Properties by name."""
+        """The properties by name."""
         return dict(self._properties)
 
     @property
     def pairs(self) -> Properties:
-        """Properties as pairs, in their order."""
+        """The properties as pairs, in their original order."""
         return self._properties
 
     @property
     def position(self) -> Position:
-        """Where it was delivered; InvalidRequest is raised for one that was not received, or is not kept."""
+        """The message's position in its partition.
+
+        Raises:
+            InvalidRequest: The message was not received from a channel, or is ephemeral.
+        """
         if self._seq < 0:
             raise InvalidRequest(f"{self!r} has no position: it was not received, or is ephemeral")
         return Position(self._seq, self._index, self.tick, self._low, self._term)
 
     @property
     def partition(self) -> int:
-        """Of its channel, if that was read as a whole: where its position counts."""
+        """The partition that the message came from, if the channel was opened as a whole."""
         try:
             return self._partition
         except AttributeError:  # mostly nobody sets it
@@ -120,17 +138,17 @@ class Message:
 
     @property
     def offset(self) -> int | None:
-        """The offset at which Kafka clients see it in its partition.
+        """The offset at which Kafka clients see the message in its partition.
 
-        It is None for a message that was not received or is ephemeral, if the message was written
-        before its channel had offsets, or if the server is too old to tell.
+        It is None if the message was not received from a channel, is ephemeral, or was written
+        before its channel had offsets. It is also None if the server is too old to report it.
         """
         shift: int | None = getattr(self, "_offset_shift", None)
         return None if shift is None else shift + self._seq + self._index
 
     @property
     def size_bytes(self) -> int:
-        """What it takes of a batch and of queues."""
+        """Internal: the approximate memory that the message takes in a queue."""
         size_bytes = MESSAGE_OVERHEAD_BYTES + len(self.payload)
         if self.key is not None:
             size_bytes += len(self.key)
@@ -141,7 +159,7 @@ class Message:
         return sum(len(name) + len(value) for name, value in self._properties)
 
     def check(self, settings: StreamSettings) -> None:
-        """Raises: InvalidRequest: larger than messages may be."""
+        """Internal: raise InvalidRequest if the message exceeds a limit."""
         for what, size, limit in (
             ("payload", len(self.payload), settings.message_max_bytes),
             ("key", len(self.key or b""), settings.key_max_bytes),
@@ -151,7 +169,7 @@ class Message:
                 raise InvalidRequest(f"{self!r}: {what} of {size} bytes; at most {limit} are taken")
 
     def piece(self, first: int, end: int) -> Message:
-        """Bytes ``first`` up to ``end`` of the payload; the first piece carries all else."""
+        """Internal: return a part of the payload. The first part also has the other fields."""
         part = self.payload[first:end]
         if first:
             return Message(part)

@@ -12,13 +12,16 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compaction:
-    """The settings of a compacted channel. None leaves one as it is, or at its default.
+    """The settings of a compacted channel, as in ``compact=Compaction(max_lag_ms=3_600_000)``.
+
+    A field that is None keeps its current value or its default.
 
     Attributes:
-        min_lag_ms: a message is not removed until its replacement is this old. The default is 0.
-        max_lag_ms: a message waits at most this long for a compaction. 0, the default, is no limit.
-        min_dirty_ratio: compaction starts when this share of the bytes is new. The default is 0.5.
-        delete_retention_ms: how long a tombstone stays after the older values of its key have been
+        min_lag_ms: A message is not removed until its replacement is this old. The default is 0.
+        max_lag_ms: A message waits at most this long for a compaction. The default, 0, means no
+            limit.
+        min_dirty_ratio: Compaction starts when this share of the bytes is new. The default is 0.5.
+        delete_retention_ms: How long a tombstone stays after the older values of its key have been
             removed. The default is one day.
     """
 

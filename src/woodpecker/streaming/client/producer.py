@@ -1,4 +1,4 @@
-"""A producer of one channel, as users see it."""
+"""The producer through which users send messages to one channel."""
 
 from __future__ import annotations
 
@@ -37,11 +37,17 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 
 
 class Producer:
-    """Sends messages to one channel, in order, each once; use it in ``async with``.
+    """Sends messages to one channel, as returned by ``Channel.producer``.
 
-    A named producer fences its predecessor of the same name. Within a producer's life a message is never
-    written twice, whatever breaks; with the first outcome that cannot be found out the producer ends.
-    Concurrency: any number of tasks of one event loop; messages keep the order of the calls. Not thread-safe.
+    Use it in ``async with``. The producer retries after failures and changes of leader, and never
+    writes a message twice. If it cannot find out whether a message was written, it ends, and you
+    need a new one.
+
+    Any number of tasks of one event loop may share a producer. Within a partition, messages keep
+    the order of the calls. It is not thread-safe.
+
+    Attributes:
+        name: The name that was given to ``Channel.producer``, or None.
     """
 
     def __init__(
@@ -67,7 +73,7 @@ class Producer:
 
     @property
     def session(self) -> Session:
-        """Its state, for transactions. Raises: Closed: it is not open."""
+        """Internal: the state that transactions use. Raises ``Closed`` unless it is open."""
         if self._is_closed:
             raise Closed("this producer is closed: open a new one")
         if self._session is None:
@@ -77,10 +83,15 @@ class Producer:
     # --- opening and closing ---
 
     async def open(self) -> Self:
-        """Get a session; called by ``async with``. Idempotent.
+        """Register the producer with the channel's leader.
 
-        Raises: Unavailable: no node served the channel in time. InvalidRequest, NotFound: refused.
-        Cancellation: nothing is left behind but an epoch of the name that may have been taken.
+        ``async with`` calls this method. A second call has no effect. If the call is cancelled, an
+        earlier producer with the same name may already be fenced.
+
+        Raises:
+            NotFound: The channel was deleted.
+            InvalidRequest: The service refused the producer.
+            Unavailable: No leader answered in time.
         """
         if self._session is not None:
             self.session.check()
@@ -102,10 +113,10 @@ class Producer:
         return self
 
     async def close(self) -> None:
-        """Wait for all that was put in, and let go. Idempotent.
+        """Wait for all queued messages, and close the producer. A second call has no effect.
 
-        Raises: the first failure among what was still on its way.
-        Cancellation: what is not answered then may or may not be written.
+        If any of those messages fails, this raises the first error. If the call is cancelled, the
+        messages that are not yet acknowledged may or may not be written.
         """
         if self._session is None or self._is_closed:
             return
@@ -148,19 +159,27 @@ class Producer:
         type: str | None = None,
         ephemeral: bool = False,
     ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
-        """Send one message and wait until it is durable; waits for room in the queue if need be.
+        """Send one message, and return its position once it is durable.
+
+        If the queue is full, the call waits for room. If the call is cancelled, the message may
+        still be written, and the producer stays usable.
 
         Args:
-            payload: up to 64 MiB; above 4 MiB it travels in pieces.
-            key, properties, type: as of ``Message``; not with one.
-            ephemeral: only for those who listen now; it is never stored. The result is None.
-        Returns: its position, with its tick.
+            payload: Up to 64 MiB of bytes, or a ``Message``. A payload above 4 MiB is sent in
+                pieces.
+            key, properties, type: The same as in ``Message``. They cannot be combined with a
+                ``Message`` as the payload.
+            ephemeral: Deliver the message only to consumers that are connected now, and do not
+                store it. The call then returns None.
         Raises:
-            InvalidRequest, NotFound: refused: malformed; the channel is deleted.
-            NotWritten, Overloaded: it was tried for ``timeout_s`` and is certainly not written.
-            OutcomeUnknown, ProducerExpired: it may be written; this producer has ended.
-            Fenced(outcome=): a newer producer of this name; this one has ended. Closed.
-        Cancellation: it may still be written; the producer stays usable.
+            InvalidRequest: The message is invalid.
+            NotFound: The channel was deleted.
+            NotWritten, Overloaded: The message was retried for ``timeout_s`` and was not written.
+            OutcomeUnknown, ProducerExpired: The message may have been written, and the producer has
+                ended.
+            Fenced: A newer producer has the same name, and this one has ended. ``outcome`` tells
+                what is known about the message.
+            Closed: The producer is not open.
         """
         message = self.message(payload, key, properties, type)
         session = self.session
@@ -175,15 +194,17 @@ class Producer:
         return result
 
     async def delete(self, key: Text) -> Position:
-        """Send a tombstone, which deletes a key in a compacted channel. Otherwise as ``send``."""
+        """Send a tombstone, which deletes a key in a compacted channel. It works like ``send``."""
         return await self.send(Message.tombstone(key))
 
     async def send_many(
         self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
     ) -> list[Position]:
-        """Send messages that belong together: one batch, next to one another, all or nothing.
+        """Send messages atomically, and return their consecutive positions once they are durable.
 
-        At most 16 MiB. Returns: their positions; [] for ephemeral ones. Else as ``send``.
+        The batch may hold up to 16 MiB and 100,000 messages. In a channel with several partitions,
+        they must all have the same key. An ephemeral batch returns an empty list. Errors and
+        cancellation work as in ``send``.
         """
         batch = as_items(messages)
         session = self.session
@@ -204,12 +225,15 @@ class Producer:
         properties: PropertyInput | None = None,
         type: str | None = None,
     ) -> asyncio.Future[Position]:
-        """Put one message in the queue; the future gives its position once it is durable.
+        """Queue one message, and return a future that gives its position once it is durable.
+
+        The arguments and errors are those of ``send``. An error that occurs after the message was
+        queued is set on the future. If you cancel the future, the message may still be written. If
+        the producer has ended, the call raises the error that ended it.
 
         Raises:
-            Overloaded: the queue is full; await ``ready()``. InvalidRequest: malformed, or above 4 MiB.
-            What ended the producer. The future fails with what ``send`` would raise later.
-        Cancellation of the future: the message may still be written.
+            Overloaded: The queue is full. Await ``ready()`` and submit the message again.
+            InvalidRequest: The message is invalid, or larger than 4 MiB. Use ``send`` for those.
         """
         message = self.message(payload, key, properties, type)
         session = self.session
@@ -229,20 +253,23 @@ class Producer:
         return future
 
     async def flush(self) -> None:
-        """Wait for all that was put in before. Raises: the first failure among it."""
+        """Wait until all queued messages are durable, or raise the first error among them."""
         await self.session.flush()
 
     async def ready(self) -> None:
-        """Wait until the queue has room. Raises: what ended the producer."""
+        """Wait until the queue has room. If the producer has ended, raise the reason."""
         session = self.session
         await session.room.ready()
         session.check()
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
-        """A transaction, for ``async with``.
+        """Return a transaction, to use in ``async with``.
 
         Args:
-            keep_alive_s: 1 to 60; it is aborted when its owner hears nothing from here for so long.
+            keep_alive_s: The leader aborts the transaction if it gets no heartbeat for this long.
+                The range is 1 to 60.
+        Raises:
+            InvalidRequest: ``keep_alive_s`` is out of range, or the channel has several partitions.
         """
         return Transaction(self, keep_alive_s)
 
@@ -255,7 +282,7 @@ class Producer:
         properties: PropertyInput | None,
         type_: str | None,
     ) -> Item:
-        """What ``send`` was given, as one message. Raises: InvalidRequest."""
+        """Internal: combine the arguments of ``send`` into one message, or raise InvalidRequest."""
         if not isinstance(payload, Message):
             if type(payload) is bytes and (key, properties, type_) == (None, None, None):
                 return payload
@@ -265,7 +292,7 @@ class Producer:
         return payload
 
     def check_batch(self, messages: list[Item]) -> int:
-        """Size of a batch. Raises: InvalidRequest: too large in one way or another."""
+        """Internal: return the size of a batch, or raise InvalidRequest if it exceeds a limit."""
         settings = self._env.settings
         if len(messages) > settings.batch_max_messages:
             raise InvalidRequest(
@@ -283,15 +310,15 @@ class Producer:
         return size_bytes
 
     def keep_alive(self, txn: int) -> None:
-        """A sign of life of a transaction."""
+        """Internal: send a heartbeat for a transaction."""
         self._lane.keep_alive(self.session, txn)
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Start a task of a transaction."""
+        """Internal: start a task for a transaction."""
         return self._env.runtime.spawn(work, name)
 
     async def sleep_ms(self, delay_ms: float) -> None:
-        """Sleep."""
+        """Internal: sleep on the client's clock."""
         await self._env.runtime.sleep_ms(delay_ms)
 
     # --- inside ---

@@ -20,10 +20,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 
 
 class QueueAdmin:
-    """The base of ``Channel``. Every method may raise NotFound or Unavailable.
-
-    They raise InvalidRequest if the subscription is not shared, or a permission is missing.
-    """
+    """The methods of ``Channel`` that administer shared subscriptions."""
 
     def __init__(self, env: Environment, lanes: Lanes, partitions: Sequence[ChannelInfo]) -> None:
         self._env = env
@@ -31,7 +28,13 @@ class QueueAdmin:
         self._infos = partitions
 
     async def describe_queue(self, cursor: str) -> QueueState:
-        """Return the settings and counts of a shared subscription, summed over the partitions."""
+        """Return the settings and counts of a shared subscription, summed over the partitions.
+
+        Raises:
+            NotFound: The subscription or the channel does not exist.
+            InvalidRequest: The subscription is not shared, or you lack a permission.
+            Unavailable: No leader answered in time.
+        """
         return total_of([state_of(report) for _, report in await self._reports(cursor)])
 
     async def alter_queue(
@@ -42,9 +45,12 @@ class QueueAdmin:
         max_deliveries: int | None = None,
         dead_letters: str | None = None,
     ) -> QueueState:
-        """Change the settings of a shared subscription that are given. See ``subscribe``.
+        """Change the given settings of a shared subscription, and return its new state.
 
-        Raises: OutcomeUnknown: some partitions may have changed, so repeat the call.
+        ``subscribe`` describes the settings. The errors include those of ``describe_queue``.
+
+        Raises:
+            OutcomeUnknown: Only some partitions may have changed. Repeat the call.
         """
         options = SharedOptions(
             ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters
@@ -56,12 +62,18 @@ class QueueAdmin:
     async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
         """Send the dead letters of a shared subscription back to this channel, as new messages.
 
-        Every reader of the channel gets them. Letters that an earlier call has sent back are left
-        out, and so are those that arrive during the call.
+        Every reader of the channel gets them. Dead letters that an earlier call sent back are left
+        out, and so are those that arrive during this call. The errors include those of
+        ``describe_queue`` and ``Producer.send``.
 
         Args:
-            dead_letters: the channel that holds them, if it is not the subscription's present one.
-        Raises: Fenced: another call for this subscription has begun. The errors of ``Producer``.
+            cursor: The name of the subscription.
+            dead_letters: The channel that holds them, if it is not the subscription's current
+                dead-letter channel.
+        Raises:
+            InvalidRequest: There is no dead-letter channel, this channel is compacted, or this
+                handle does not cover all partitions.
+            Fenced: Another redrive of this subscription has started.
         """
         first = self._infos[0]
         if first.topic or first.partitions > len(self._infos):

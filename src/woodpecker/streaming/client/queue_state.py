@@ -14,18 +14,20 @@ class QueueState:
     """The state of a shared subscription, in one partition or in all of them together.
 
     Attributes:
-        waiting: messages that wait for a worker. Those that the queue has not read yet all count,
-            even if they turn out to be filtered, aborted or compacted away, or transaction markers.
-        running: messages that a worker holds, including those that it has prefetched.
-        delayed: messages that wait for the delay of a ``nack``.
-        dead: all messages that were ever sent to the dead-letter channel, or dropped without one.
-        rejected: dead letters that are not yet in their channel.
-        trouble: why they cannot be sent there, or "" if nothing is wrong.
-        workers: the connected workers. For several partitions, the most that any of them has.
-        is_at_limit: whether so many messages are unfinished that no new ones are delivered.
-        max_deliveries: 0 means no limit.
-        holds_retention: whether unfinished messages are kept beyond the channel's retention. That is
-            not so for a queue that a Kafka share group created.
+        waiting: The number of messages that wait for a worker. Every offset that the queue has not
+            read yet counts, even if it holds a transaction marker or a filtered, aborted or
+            compacted message.
+        running: The number of messages that workers hold, including prefetched ones.
+        delayed: The number of messages that wait for the delay of a ``nack``.
+        dead: The number of messages that were ever sent to the dead-letter channel or dropped.
+        rejected: The number of dead letters that are not yet in their channel.
+        trouble: The reason why they cannot be sent there, or an empty string.
+        workers: The number of connected workers. For several partitions, it is the highest number.
+        is_at_limit: Whether so many messages are unfinished that no new ones are delivered.
+        ack_wait_s, max_deliveries, dead_letters, ordered: The settings that ``Channel.subscribe``
+            describes.
+        holds_retention: Whether unfinished messages are kept beyond the channel's retention. This
+            is false for a queue that a Kafka share group created.
     """
 
     waiting: int

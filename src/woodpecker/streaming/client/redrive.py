@@ -32,12 +32,12 @@ CURSOR_MAX_CHARS = MAX_NAME_CHARS - 20  # the server puts the channel's number i
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Redrive:
-    """What ``Channel.redrive`` did.
+    """The result of ``Channel.redrive``.
 
     Attributes:
-        messages: the dead letters that were sent back.
-        skipped: the dead letters that were left, because they are Kafka records with a larger key
-            or larger headers than a native message can have.
+        messages: The number of dead letters that were sent back.
+        skipped: The number that were left out, because they are Kafka records with a larger key or
+            larger headers than a native message can have.
     """
 
     messages: int

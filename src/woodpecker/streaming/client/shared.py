@@ -46,19 +46,26 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class SharedSubscription:
-    """One worker of a shared subscription: an async iterator over its share of the messages.
+    """One worker of a shared subscription, and an async iterator over its share of the messages.
 
-    Use it in ``async with``. Each message goes to one worker at a time, and is delivered again
-    unless that worker acknowledges, rejects or extends it within ``ack_wait_s``.
+    Use the result of ``Channel.subscribe(name, shared=True)`` in ``async with``. Each message goes
+    to one worker at a time. It is delivered again unless that worker acknowledges, rejects or
+    extends it within ``ack_wait_s``.
 
-    ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. They return at once and
-    are sent within milliseconds. ``flush`` and ``close`` wait until they are durable.
+    ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. They return at once
+    and are sent within milliseconds. ``flush`` and ``close`` wait until they are durable.
 
-    It waits for as long as it takes, for messages and for a leader.
-    Raises, while iterating: NotFound: the channel or the subscription was deleted. InvalidRequest:
-        the permission to read was revoked. Corrupt. Closed.
-    Cancellation: at any point, nothing is lost.
-    Concurrency: any number of tasks of one event loop may iterate and acknowledge.
+    Iterating waits without a time limit, both for messages and for a leader. A cancellation loses
+    nothing. Any number of tasks of one event loop may iterate and acknowledge. Iterating and all
+    methods can raise the errors below.
+
+    Attributes:
+        name: The name of the subscription.
+    Raises:
+        NotFound: The channel or the subscription was deleted.
+        InvalidRequest: The permission to read the channel was revoked.
+        Corrupt: Stored data is damaged.
+        Closed: The subscription is not open.
     """
 
     def __init__(
@@ -69,7 +76,7 @@ class SharedSubscription:
         request: OpenShared,
         prefetch: int | None,
     ) -> None:
-        """Made by ``Channel.subscribe``."""
+        """Internal: use ``Channel.subscribe`` instead."""
         self.name = request.name
         self._env = env
         self._lane_of = lane_of
@@ -92,11 +99,15 @@ class SharedSubscription:
     # --- opening and closing ---
 
     async def open(self) -> Self:
-        """Create the subscription if it is new, apply its options, and join it. Idempotent.
+        """Create the subscription if it is new, apply the given options, and join it as a worker.
 
-        Raises: InvalidRequest: an option that cannot change, the name of an ordinary subscription,
-            a missing permission, or a store below feature level 4. NotFound, Unavailable,
-            Overloaded: a quota allows no more consumers.
+        ``async with`` calls this method. A second call has no effect.
+
+        Raises:
+            InvalidRequest: An option cannot change, the name belongs to an ordinary subscription, a
+                permission is missing, or the store is below feature level 4.
+            Overloaded: A quota allows no more consumers.
+            Unavailable: No leader answered in time.
         """
         async with self._changing:
             if self._buffer.error is not None:
@@ -140,12 +151,10 @@ class SharedSubscription:
         self._buffer.workers.clear()
 
     async def close(self) -> None:
-        """Wait until acknowledgements are durable, and return all other messages. Idempotent.
+        """Wait until the acknowledgements are durable, and hand back all other messages.
 
-        A message that the program took and did not settle counts as delivered. One that was only
-        prefetched does not.
-
-        Raises: as ``flush``.
+        A message that your program took and did not finish counts as delivered. One that was only
+        prefetched does not. A second call has no effect. The errors are those of ``flush``.
         """
         async with self._changing:
             if not self._is_open:
@@ -202,11 +211,12 @@ class SharedSubscription:
     async def take(
         self, max_messages: int = 100, *, timeout_s: float | None = None
     ) -> list[SharedMessage]:
-        """Wait for at least one message, and return up to ``max_messages`` of those that are there.
+        """Wait for at least one message, and return up to ``max_messages`` that have arrived.
 
-        Returns: an empty list if none has arrived after ``timeout_s``. None waits without limit.
-            A worker that fetches nothing ahead waits at least 50 ms for the leader's answer.
-        Raises: as iterating does.
+        Args:
+            max_messages: The largest number of messages to return.
+            timeout_s: Return an empty list after this time. None waits without a limit. A worker
+                that fetches nothing ahead waits at least 50 ms for the leader's answer.
         """
         check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)
         if timeout_s is not None:
@@ -217,9 +227,12 @@ class SharedSubscription:
     # --- settling them ---
 
     async def ack(self, messages: Taken) -> None:
-        """Finish messages. This counts even after ``ack_wait_s``, and repeating it does no harm.
+        """Acknowledge messages, so that they are not delivered again.
 
-        Raises: InvalidRequest: a message is not from this subscription. Also as iterating does.
+        This takes effect even after ``ack_wait_s`` has passed, and repeating it does no harm.
+
+        Raises:
+            InvalidRequest: This worker did not receive one of the messages.
         """
         if type(messages) is SharedMessage:
             arrival, buffer = messages._arrival, self._buffer
@@ -236,13 +249,20 @@ class SharedSubscription:
             worker.settle(Disposition.ACK, offsets)
 
     async def nack(self, messages: Taken, *, delay_s: float = 0) -> None:
-        """Have messages delivered again, to any worker, after ``delay_s``. Raises: as ``ack``."""
+        """Hand messages back, to be delivered to any worker after ``delay_s``.
+
+        The errors are those of ``ack``.
+        """
         delay_ms = as_ms("delay_s", delay_s, 0, DELAY_MAX_MS)
         for worker, offsets in self._offsets_of(messages).items():
             worker.settle(Disposition.NACK, offsets, delay_ms=delay_ms)
 
     async def extend(self, messages: Taken) -> None:
-        """Give messages another ``ack_wait_s`` from now, unless theirs has run out. Raises: as ``ack``."""
+        """Give this worker another ``ack_wait_s`` from now to finish the messages.
+
+        This has no effect on a message whose time has already run out. The errors are those of
+        ``ack``.
+        """
         now_ms = self._clock_ms()
         self._buffer.note_activity(now_ms)
         for worker, offsets in self._offsets_of(messages).items():
@@ -251,9 +271,11 @@ class SharedSubscription:
     async def reject(self, messages: Taken, *, reason: str = "") -> None:
         """Send messages to the dead-letter channel, or drop them if there is none.
 
+        The errors are those of ``ack``.
+
         Args:
-            reason: goes with them as a property. Only its first 256 characters are kept.
-        Raises: as ``ack``.
+            messages: One message or several.
+            reason: Text that each dead letter gets as a property. It is cut to 256 characters.
         """
         if not isinstance(reason, str):
             raise InvalidRequest(f"reason={reason!r}: give text, such as str(error)")
@@ -263,10 +285,11 @@ class SharedSubscription:
             worker.settle(Disposition.REJECT, offsets, reason=reason)
 
     async def flush(self) -> None:
-        """Wait until every ``ack``, ``nack`` and ``reject`` so far is durable.
+        """Wait until every earlier ``ack``, ``nack`` and ``reject`` is durable.
 
-        Raises: OutcomeUnknown: no leader confirmed them in time, so the messages may be delivered
-            again. Also as iterating does.
+        Raises:
+            OutcomeUnknown: No leader confirmed them in time, so the messages may be delivered
+                again.
         """
         self._check()
         await self._confirmed()

@@ -46,14 +46,15 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionState:
-    """The state of a subscription in one partition.
+    """The state of a subscription in one partition, as returned by ``Channel.subscriptions``.
 
     Attributes:
-        position: every message below this position is acknowledged.
-        holder: the consumer that took the subscription over last. It may have left since.
-        where: the filter that selects the subscription's messages.
-        partition: the partition of ``position``. A subscription has a position in each.
-        queue: the settings and counts of a shared subscription in this partition, or else None.
+        name: The name of the subscription.
+        position: Every message below this position is acknowledged.
+        holder: The consumer that last took the subscription over. It may have left since.
+        where: The filter that selects the subscription's messages.
+        partition: The partition that this state describes.
+        queue: The settings and counts of a shared subscription, or None for an ordinary one.
     """
 
     name: str
@@ -66,12 +67,13 @@ class SubscriptionState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lag:
-    """The backlog of a subscription.
+    """The backlog of a subscription, or the result of ``Channel.count``.
 
     Attributes:
-        messages, bytes: what is not acknowledged yet. ``bytes`` counts payloads only.
-        seconds: the age of the oldest such message, or 0 if there is none.
-        is_exact: False if the count ran out of time, so that the backlog may be larger.
+        messages: The number of messages that are not acknowledged yet.
+        bytes: The size of their payloads.
+        seconds: The age of the oldest one, or 0 if there is none.
+        is_exact: False if counting ran out of time, so that the backlog may be larger.
     """
 
     messages: int

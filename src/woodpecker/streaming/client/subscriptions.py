@@ -46,11 +46,17 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Subscription:
-    """Async iterator over the messages of a channel that its cursor has not seen acknowledged.
+    """An async iterator over the unacknowledged messages of a subscription.
 
-    Use it in ``async with``. What was delivered and not acknowledged is delivered again to the consumer that attaches
-    next. Raises, while iterating: as ``Consumption``; Fenced: another consumer has attached.
-    Cancellation: at any point, nothing is lost. Concurrency: one task iterates; any number acknowledge.
+    Use the result of ``Channel.subscribe`` in ``async with``. Messages that are delivered but not
+    acknowledged are delivered again to the next consumer.
+
+    Only one task may iterate, but any number may acknowledge. A cancellation loses nothing.
+    Iterating raises the errors of ``Consumption``, and ``Fenced`` if another consumer has taken
+    over.
+
+    Attributes:
+        name: The name of the subscription.
     """
 
     def __init__(
@@ -88,9 +94,14 @@ class Subscription:
     # --- opening and closing ---
 
     async def open(self) -> Self:
-        """Take the cursor over; called by ``async with``. Idempotent.
+        """Create the subscription if it is new, and take it over from any other consumer.
 
-        Raises: InvalidRequest: bad name, another filter than the cursor has; NotFound, Unavailable.
+        ``async with`` calls this method. A second call has no effect.
+
+        Raises:
+            InvalidRequest: The name is invalid, or the subscription has a different filter.
+            NotFound: The channel was deleted.
+            Unavailable: No leader answered in time.
         """
         if self._state is not None:
             return self
@@ -130,9 +141,11 @@ class Subscription:
         return self
 
     async def close(self) -> None:
-        """Store what was acknowledged, and let go. Idempotent.
+        """Store the acknowledgements and close the subscription. A second call has no effect.
 
-        Raises: Fenced: another consumer has taken the cursor over, and it was not stored. Unavailable.
+        Raises:
+            Fenced: Another consumer has taken over, so the acknowledgements were not stored.
+            Unavailable: No leader answered in time.
         """
         if self._state is None or self._deliveries is None:
             return
@@ -217,14 +230,20 @@ class Subscription:
     # --- acknowledging ---
 
     async def ack(self, message: Message | Position) -> None:
-        """This message is done with; it is stored within a second, or at the end. Again is no error.
+        """Acknowledge one message. The order does not matter, and repeating it does no harm.
 
-        Raises: InvalidRequest: it did not come from this subscription. Fenced; Closed.
+        The call returns at once. The acknowledgement is stored within a second, or when the
+        subscription closes. With several partitions, pass the message and not its position.
+
+        Raises:
+            InvalidRequest: This subscription did not deliver the message.
+            Fenced: Another consumer has taken over.
+            Closed: The subscription is not open.
         """
         self._acknowledge(message, is_through=False)
 
     async def ack_through(self, message: Message | Position) -> None:
-        """This message and all before it are done with. Else as ``ack``."""
+        """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
         self._acknowledge(message, is_through=True)
 
     def _acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
@@ -258,21 +277,34 @@ class Subscription:
 
     @property
     def position(self) -> Position:
-        """All below it is acknowledged; the next attach begins there."""
+        """The position below which everything is acknowledged. The next consumer starts there.
+
+        Raises:
+            InvalidRequest: The channel has several partitions.
+        """
         return self._opened[0].done
 
     @property
     def lag(self) -> int:
-        """Entries of the log between ``position`` and the newest end known; other channels' count too."""
+        """The number of log entries between ``position`` and the latest known end of the log.
+
+        This includes the entries of other channels in the same log. ``Channel.lag`` counts exactly.
+        """
         acks, deliveries = self._opened
         tail, done = deliveries.consumer.tail, acks.done
         is_behind_one = done.index > 0 and not acks.outstanding  # that one is done with, too
         return 0 if tail is None else max(0, tail.seq - done.seq - is_behind_one)
 
     async def wait_until(self, position: Position) -> None:
-        """Wait until all up to ``position`` is acknowledged here: then one's own writes were applied.
+        """Wait until this consumer has acknowledged everything up to and including ``position``.
 
-        Another task has to iterate and acknowledge meanwhile. Raises: Fenced; Closed.
+        Use it to find out when your own writes have been processed. Another task must iterate and
+        acknowledge meanwhile.
+
+        Raises:
+            InvalidRequest: The channel has several partitions.
+            Fenced: Another consumer has taken over.
+            Closed: The subscription is not open.
         """
         acks, _ = self._opened
         self._check()

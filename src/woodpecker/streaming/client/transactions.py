@@ -28,14 +28,18 @@ LEAST_KEEP_ALIVE_S, MOST_KEEP_ALIVE_S = 1.0, 60.0
 
 
 class Transaction:
-    """Messages of one channel that stand or fall together; use it in ``async with``.
+    """Messages of one partition that are delivered together or not at all.
 
-    It commits at the end of the block, and aborts if an exception leaves it. It is alive while the block
-    runs: signs of life are sent in the background, every third of ``keep_alive_s``.
-    Concurrency: any number of tasks of one event loop.
+    Use the result of ``Producer.transaction`` in ``async with``. The transaction commits at the end
+    of the block, and aborts if an exception leaves the block. While the block runs, a heartbeat is
+    sent every third of ``keep_alive_s``. Any number of tasks of one event loop may share it.
+
+    A producer can have eight open transactions. Entering another one waits, and raises
+    ``Overloaded`` if none of them ends within the client's ``timeout_s``.
 
     Attributes:
-        position: of its first message, once committed; None before, and if it had no messages.
+        position: The position of the first message after the commit. It is None before the commit,
+            and for an empty transaction.
     """
 
     def __init__(self, producer: Producer, keep_alive_s: float) -> None:
@@ -65,16 +69,19 @@ class Transaction:
         properties: PropertyInput | None = None,
         type: str | None = None,
     ) -> None:
-        """Add one message and wait until it is stored; it has no position before the commit.
+        """Add one message, and wait until it is stored. It gets its position at the commit.
 
-        Raises: Aborted(reason=): run the transaction again whole. Others as ``Producer.send``.
-        Cancellation: it may still be part of the transaction; let the cancellation leave the block.
+        If the call is cancelled, the message may still be part of the transaction, so let the
+        cancellation leave the block. The arguments and other errors are those of ``Producer.send``.
+
+        Raises:
+            Aborted: The transaction was aborted. Run all of it again.
         """
         message = self._producer.message(payload, key, properties, type)
         await self._send([message])
 
     async def send_many(self, messages: Iterable[Payload | Message]) -> None:
-        """As ``send``, several."""
+        """Add several messages, and wait until they are stored. It works like ``send``."""
         await self._send(list(map(as_item, messages)))
 
     async def _send(self, messages: list[Item]) -> None:

@@ -20,15 +20,18 @@ BEGINNING = Start(form=StartForm.EARLIEST)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChannelTrim:
-    """What a trim of a channel did, or (``dry_run``) would do.
+    """What ``Channel.trim`` removed, or would remove in a dry run.
 
     Attributes:
-        position: of the first message that is kept, or the end; of several partitions that in the first one.
-        messages, bytes: what goes, including expired messages that a subscription holds. ``bytes`` counts payloads.
-        is_exact: False: there was no time to count all, so it is more.
-        held_by: the subscription that kept it from going further, with ``hold``.
-        behind: subscriptions that have not acknowledged all that goes. They get ``OutOfRange`` until they are reset,
-            except shared ones, which skip what is gone.
+        position: The position of the first message that is kept, or the end of the channel. With
+            several partitions, it is the position in the first one.
+        messages: The number of removed messages, including expired ones that a subscription held.
+        bytes: The size of their payloads.
+        is_exact: False if counting ran out of time, so that more may have been removed.
+        held_by: The subscription that limited a trim with ``hold=True``, if any.
+        behind: The subscriptions that had not acknowledged all the removed messages. Ordinary ones
+            get ``OutOfRange`` until they are reset. Shared ones skip the removed messages.
+        dry_run: Whether this was a dry run.
     """
 
     position: Position

@@ -31,11 +31,11 @@ class Arrival:
 
 
 class SharedMessage(Message):
-    """A message that a shared subscription has delivered.
+    """A ``Message`` that a shared subscription has delivered.
 
     Attributes:
-        delivery_count: 1 the first time, and one more after each nack, timeout or lost worker. A
-            delivery just before a change of leader may go uncounted.
+        delivery_count: 1 in the first delivery, and one more after each ``nack``, timeout or lost
+            worker. A delivery just before a change of leader may not be counted.
     """
 
     __slots__ = ("_arrival", "_offset", "delivery_count")
@@ -46,12 +46,12 @@ class SharedMessage(Message):
 
     @property
     def partition(self) -> int:
-        """The partition that it came from, if the channel was opened as a whole."""
+        """The partition that the message came from, if the channel was opened as a whole."""
         return self._arrival.worker.partition
 
     @property
     def offset(self) -> int:
-        """Its offset in its partition, which is the same in every delivery."""
+        """The message's offset in its partition, which is the same in every delivery."""
         return self._offset
 
 

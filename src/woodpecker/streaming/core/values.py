@@ -1,4 +1,4 @@
-"""What users and all parts of the service speak of: positions, messages, places to start and end, filters."""
+"""The values that users and the service share: positions, starts, ends and filters."""
 
 from __future__ import annotations
 
@@ -21,14 +21,19 @@ def is_tombstone(payload: bytes | memoryview, properties: Properties) -> bool:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Position:
-    """Where a message is delivered in its channel; positions of one channel order by (seq, index).
+    """The place of a message in its partition. Positions are ordered by ``seq`` and ``index``.
+
+    To resume a read later, store all five fields. The last three do not take part in comparisons.
 
     Attributes:
-        seq: effective seq: of the message itself, or of the last entry of its transaction's commit.
-        index: place within a transaction, from 0; 0 for all others.
-        tick: time of the delivery, microseconds, growing along a pchannel; no part of the order. -1: not known.
-        low: reading must begin at or below this seq to see all of the message; no part of the order. -1: not known.
-        term: of the owner that told it; no part of the order. 0: not known.
+        seq: The message's seq in the underlying log. All messages of a transaction have the seq of
+            its commit.
+        index: The message's number within a transaction or a Kafka batch, from 0. Otherwise 0.
+        tick: The time of the message in microseconds since 1970, or -1 if it is unknown. Ticks
+            increase along a log.
+        low: The seq at which the server must start reading to find all of the message, or -1 if it
+            is unknown.
+        term: The number of the leader that reported the position, or 0 if it is unknown.
     """
 
     seq: int
@@ -38,7 +43,7 @@ class Position:
     term: int = field(default=0, compare=False)
 
     def after(self) -> Position:
-        """The place right behind it, to go on from: whatever is delivered later is at or above it."""
+        """Return the position directly after this one, at which to resume reading."""
         return replace(self, index=self.index + 1)
 
 
@@ -58,7 +63,16 @@ def positions(seq: int, tick: int, low: int, term: int, count: int) -> list[Posi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Where:
-    """A filter; all that is given must hold. Judged per message, after a transaction is whole."""
+    """A filter for messages, such as ``Where(type="event", key=b"7")``.
+
+    A message must match every field that is given. The messages of a transaction are filtered one
+    by one, after it has committed.
+
+    Attributes:
+        type: The type that a message must have.
+        key: The key that a message must have.
+        properties: Pairs of names and values that a message must have.
+    """
 
     type: str | None = None
     key: bytes | None = None
