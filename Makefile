@@ -25,7 +25,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
-.PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi screenshots format clean
+.PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi reference screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -46,6 +46,7 @@ help:
 	@echo 'make check      ruff, formatting, mypy, import rules, tests of the documents'
 	@echo 'make proto      make the messages of woodpecker.streaming.v1 anew after a change of their .proto files'
 	@echo 'make openapi    write docs/openapi.json anew after a change of /api/v1'
+	@echo 'make reference  regenerate docs/reference.md after a change of a public signature or docstring'
 	@echo 'make screenshots  take the pictures of the console in README.md anew (Chromium, two minutes)'
 	@echo 'make clean      remove $(VENV) and caches'
 
@@ -137,6 +138,9 @@ PROTOC := .cache/protoc
 
 openapi: $(DEV)
 	@$(BIN)/python -m woodpecker.server.console.routes > docs/openapi.json
+
+reference: $(BASE)
+	@$(BIN)/python tests/docs/reference.py
 
 screenshots: $(DEV)
 	@$(BIN)/python demo/screenshots.py

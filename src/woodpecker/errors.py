@@ -103,7 +103,7 @@ class ProducerExpired(OutcomeUnknown):
 class Fenced(WoodpeckerError):
     """A newer writer, producer or consumer has taken over, or the log was deleted.
 
-    The handle that raised this error cannot be used any more.
+    A writer, producer or subscription that has been fenced cannot be used any more.
 
     Attributes:
         outcome: What is known about the write that failed, ``"not_written"`` or ``"unknown"``.
