@@ -82,9 +82,9 @@ def test_what_is_no_backup_and_what_is_no_new_store_are_refused(tmp_path):
     assert "restore into a new store" in cli.fails(3, "restore", str(tmp_path / "saved"))
     other = Cli(str(tmp_path / "other"))
     (tmp_path / "saved/backup.json").rename(tmp_path / "aside")
-    assert "broken off" in other.fails(4, "restore", str(tmp_path / "saved"))
+    assert "was interrupted" in other.fails(4, "restore", str(tmp_path / "saved"))
     (tmp_path / "saved/backup.json").write_text("[]")
-    assert "no index" in other("restore", str(tmp_path / "saved")).stderr
+    assert "not a backup index" in other("restore", str(tmp_path / "saved")).stderr
 
 
 @pytest.mark.parametrize("name", ["orders", "stream.p0"])

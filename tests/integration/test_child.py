@@ -28,7 +28,7 @@ async def test_a_final_failure_during_a_restart_ends_the_restarts(tmp_path, capl
         secret.unlink()
         os.kill(journal.pid, signal.SIGKILL)
         async with asyncio.timeout(40):
-            while "not started again" not in caplog.text:
+            while "will not be restarted" not in caplog.text:
                 assert caplog.text.count("has ended") < 3, "it is restarted again and again"
                 await asyncio.sleep(0.05)
         assert "secret_file" in journal.waits_for

@@ -183,11 +183,11 @@ async def _use_without_rights(url: str, store: str, bucket: SeaweedServer) -> No
         assert (await log.verify()).next_seq == 10
         assert shown.options.mode is Kind.QUORUM
         for mode in ("object", "file"):
-            with pytest.raises(wp.InvalidRequest, match="rights"):
+            with pytest.raises(wp.InvalidRequest, match="access to"):
                 await client.create_log("x", mode=mode)
-        with pytest.raises(wp.InvalidRequest, match="rights"):
+        with pytest.raises(wp.InvalidRequest, match="access to"):
             await log.alter(storage="s3://elsewhere/x")
-        with pytest.raises(wp.InvalidRequest, match="rights"):
+        with pytest.raises(wp.InvalidRequest, match="access to"):
             await client.run_background()
     with pytest.raises(wp.InvalidRequest, match="credentials"):
         await wp.connect(store).open()

@@ -69,7 +69,7 @@ async def test_group_commands_log_in(service, credential, monkeypatch, tmp_path)
 @pytest.mark.parametrize(
     ("variables", "advice"),
     [
-        ({}, "wants a login: give a user's key"),
+        ({}, "requires a login: give a user's key"),
         ({"WOODPECKER_SECRET": "another"}, "not a secret of this cluster"),
         ({"WOODPECKER_KEY": "read:wpk_" + "A" * 48}, "no user 'read' with that key"),
     ],

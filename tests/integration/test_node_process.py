@@ -117,7 +117,7 @@ async def test_one_line_when_ready_and_an_orderly_end(serve) -> None:
 
 async def test_a_signal_ends_it_while_it_waits_for_its_store(serve) -> None:
     node = serve("--metadata", "etcd://127.0.0.1:1/p")
-    await node.line("stderr", "waits for its store")
+    await node.line("stderr", "is waiting for its store")
     node.process.send_signal(signal.SIGTERM)
     assert await node.ended() == 0
     assert node.stdout.read_text() == ""

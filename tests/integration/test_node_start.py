@@ -11,7 +11,7 @@ import aiohttp
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.logstore import LogStoreNode
 
-WAITS = "waits for its store"
+WAITS = "is waiting for its store"
 
 
 async def _says(node: LogStoreNode, word: str) -> None:

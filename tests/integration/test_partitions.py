@@ -122,7 +122,7 @@ async def test_a_channel_grows_and_loses_nothing(tmp_path):
                 await producer.send(b"%d" % number, key=b"%d" % number)
         found = [m.payload async for m in grown.consume(end="tail")]
         assert sorted(map(int, found)) == list(range(40))
-        with pytest.raises(wp.InvalidRequest, match="only get more"):
+        with pytest.raises(wp.InvalidRequest, match="only be increased"):
             await client.alter_channel("orders", partitions=3)
         places = await client.broadcast(["orders"], b"to all", key="b")
         assert sorted(places) == ["orders", "orders:1", "orders:2", "orders:3"]

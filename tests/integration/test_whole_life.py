@@ -114,7 +114,9 @@ async def test_metadata_elsewhere_blocks_in_a_bucket_without_conditions(
             await live(partial(connect, metadata=metadata), "object")
         with pytest.raises(wp.InvalidRequest, match="whose metadata is not at"):  # another machine
             await connect(metadata=f"file://{tmp_path}/other").open()
-        with pytest.raises(wp.InvalidRequest, match="metadata cannot lie there: give metadata="):
+        with pytest.raises(
+            wp.InvalidRequest, match="metadata cannot be kept there: give metadata="
+        ):
             await connect().open()
     finally:
         await service.stop()

@@ -302,7 +302,7 @@ def test_hard_goes_on_with_two_of_two_in_two_zones_but_not_with_three_in_two():
     assert {node[0] for node in taken(cluster, rule)} == {"a", "b"}
     refusal = choose(cluster[:2], rule, [0.5] * 2)
     assert refusal == (
-        "placement multi-az-multi-rg, affinity hard: no 2 nodes fit, of a0 (zone a, group a0), "
+        "placement multi-az-multi-rg, affinity hard: fewer than 2 nodes fit, of a0 (zone a, group a0), "
         "a1 (zone a, group a1)"
     )
 
@@ -324,7 +324,9 @@ def test_pressed_nodes_are_left_out_where_the_place_allows():
 
 
 def test_no_node_at_all():
-    assert choose([], Rule(), []) == ("no 2 LogStore nodes can be used: none has ever registered")
+    assert choose([], Rule(), []) == (
+        "fewer than 2 LogStore nodes can be used: none has ever registered"
+    )
 
 
 # --- when to roll ------------------------------------------------------------------------------------

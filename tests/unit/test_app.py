@@ -83,7 +83,7 @@ async def test_memory_is_private_without_a_name_and_shared_with_one():
         ("s3://bucket?regoin=x", {}, "did you mean 'region'"),
         ("s3://bucket", {"regoin": "x"}, "did you mean 'region'"),
         ("memory://", {"region": "x"}, "unknown option 'region' of memory:// URLs"),
-        ("wp://host", {}, "is no node"),
+        ("wp://host", {}, "is not a node address"),
         ("wp://key@host:1", {}, "holds no secret"),
         ("memory://", {"metadata": "redis://host"}, "use etcd://"),
         ("memory://", {"buffer": "s3://bucket"}, "local directory"),

@@ -37,7 +37,7 @@ def test_a_store_and_its_logs(tmp_path: Path) -> None:
 
 def test_a_service_and_its_channels() -> None:
     with blocking.connect("memory://") as store:
-        with pytest.raises(wp.Closed, match="does not run: start it by `with`"):
+        with pytest.raises(wp.Closed, match="is not running: start it using `with`"):
             Standalone(store).connect()
         with Standalone(store) as service:
             client = service.connect()

@@ -130,9 +130,9 @@ async def _copy_pchannel(
                     return report, tuple(copied)
                 fault = "may lack objects of its archive"
     raise Unavailable(
-        f"the copy of log {log.name!r} {fault}, so this backup could not be restored. "
-        "What a backup needs is kept only if it may write to the store and every member is "
-        "upgraded: see to both and back up again, or do it when less is written"
+        f"the copy of log {log.name!r} {fault}, so this backup could not be restored. A backup can keep the data it "
+        "needs from being deleted only if it may write to the store and every member is upgraded. Check both and "
+        "back up again, or back up when there are fewer writes"
     )
 
 
@@ -342,7 +342,7 @@ def _read(path: Path) -> Backup:
             raise KeyError("woodpecker")
         if document["format"] > FORMAT:
             raise InvalidRequest(
-                f"{path} is of a newer version of Woodpecker: restore it with that"
+                f"{path} was written by a newer version of Woodpecker: upgrade, then restore it"
             )
         checkpoints = {
             name: codec.decode(base64.b64decode(value), CheckpointsRecord, where=f"{path}#{name}")
@@ -355,9 +355,9 @@ def _read(path: Path) -> Backup:
         )
     except FileNotFoundError:
         raise NotFound(
-            f"{path} is missing: no backup is there, or it was broken off before its end"
+            f"{path} is missing: there is no backup here, or the backup was interrupted"
         ) from None
     except (KeyError, TypeError, ValueError, AttributeError) as error:
-        raise Corrupt(f"{path} is no index of a backup ({error!r})", where=str(path)) from error
+        raise Corrupt(f"{path} is not a backup index ({error!r})", where=str(path)) from error
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error

@@ -276,9 +276,9 @@ class _Parts:
         metadata = self._open_metadata(self.objects(""))
         if refusal is not None and self._metadata_url is None:
             raise InvalidRequest(
-                f"the metadata of this store lies where its objects are, and {self._settings.url} cannot "
-                f"be used from here: {refusal}. Give this client the same credentials or directory as "
-                "the nodes have, or keep metadata in etcd"
+                f"this store keeps its metadata with its objects, and {self._settings.url} cannot be used from here: "
+                f"{refusal}. Give this client the same credentials or directory as the nodes have, or keep metadata "
+                "in etcd"
             ) from refusal
         await check_metadata(metadata, store_id)
         return metadata
@@ -344,7 +344,7 @@ class _Parts:
             raise InvalidRequest("mode 'quorum' needs LogStore nodes: no node can reach memory://")
         if kind is not Kind.QUORUM and not self._has_rights:
             raise InvalidRequest(
-                f"segments of mode '{kind}' need rights on {self._settings.url}, which this client has not"
+                f"segments of mode '{kind}' need access to {self._settings.url}, which this client does not have"
             )
         if kind is Kind.FILE and self._buffer_for(storage) is None:
             raise InvalidRequest(
@@ -358,7 +358,7 @@ class _Parts:
     async def admit(self, storage: str) -> str:
         if not self._has_rights:
             raise InvalidRequest(
-                "this client has no rights on buckets: let another one alter storage"
+                "this client has no access to buckets: change the storage from a client that has credentials"
             )
         settings = parse_store_url(storage)
         if place_of(settings, os.environ) == place_of(self._settings, os.environ):
@@ -488,7 +488,7 @@ def _local_directory(url: str, option: str, content: str) -> Path:
     path = Path(settings.path)
     if not is_local(path):
         raise InvalidRequest(
-            f"{option}={url!r} lies on a network or unknown file system, where locks and syncs "
-            "cannot be trusted: use a local disk"
+            f"{option}={url!r} is on a network or unknown file system, where locks and syncs cannot be trusted: use a "
+            "local disk"
         )
     return path

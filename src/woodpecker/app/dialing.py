@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from woodpecker.streaming.transport.grpc_client import GrpcDialer
 
 HOW_TO_GET_GRPC = (
-    "the streaming service is reached over gRPC, an extra: pip install 'woodpecker-wal[grpc]', "
-    "in a clone pip install '.[grpc]'"
+    "the streaming service needs the grpc extra: pip install 'woodpecker-wal[grpc]', or in a clone pip install "
+    "'.[grpc]'"
 )
 SCHEME = "grpc://"
 

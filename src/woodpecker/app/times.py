@@ -41,5 +41,5 @@ def moment_of(text: str, now: datetime | None = None) -> datetime | None:
         moment = moment.astimezone()
     except (ValueError, OverflowError):
         return None
-    sys.stderr.write(f"woodpecker: {text} is taken for local time: {moment.isoformat()}\n")
+    sys.stderr.write(f"woodpecker: {text} is read as local time: {moment.isoformat()}\n")
     return moment

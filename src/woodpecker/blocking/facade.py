@@ -170,7 +170,7 @@ class Inbox:
 
 def _pass_on(result: Future[T], inner: asyncio.Future[T]) -> None:
     if inner.cancelled():
-        result.set_exception(Closed("the client was closed while this was on its way"))
+        result.set_exception(Closed("the client was closed while this call was in progress"))
     elif error := inner.exception():
         result.set_exception(error)
     else:

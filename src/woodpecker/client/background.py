@@ -206,7 +206,7 @@ class BackgroundWorker:
         if isinstance(error, Corrupt):
             self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
         if known is None or known.text != str(error):
-            _log.warning("background work on log %s failed, to be tried again: %s", name, error)
+            _log.warning("background work on log %s failed and will be retried: %s", name, error)
             self._env.observer.event(Event.BACKGROUND_FAILED, job="log", log=name, error=str(error))
         now_ms = self._env.runtime.monotonic_ms()
         self._trouble[name] = _Trouble(

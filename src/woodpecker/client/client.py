@@ -162,7 +162,7 @@ class Client:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
         if not self._env.has_rights:
             raise InvalidRequest(
-                f"this client has no rights on {self._env.url}: nothing can be sealed or collected"
+                f"this client has no access to {self._env.url}, so it cannot seal segments or collect garbage"
             )
         worker = self._worker or BackgroundWorker(self._env)
         return await worker.run_once(name)

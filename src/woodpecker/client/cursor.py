@@ -167,11 +167,13 @@ class Cursor:
         return found
 
     def _gone(self) -> NotFound:
-        return NotFound(f"log {self._log!r} has no cursor {self.name!r} any more: create it anew")
+        return NotFound(f"log {self._log!r} has no cursor {self.name!r} any more: create it again")
 
     async def _check_position(self, position: int) -> None:
         if isinstance(position, bool) or not isinstance(position, int) or position < 0:
-            raise InvalidRequest(f"a cursor's position is a seq from 0 on, not {position!r}")
+            raise InvalidRequest(
+                f"a cursor's position must be a seq of 0 or more, not {position!r}"
+            )
         if position > self._known_tail:
             self._known_tail = await tail(self._env, self._log, self._log_id)
         if position > self._known_tail:

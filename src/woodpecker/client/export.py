@@ -155,7 +155,7 @@ class _Output:
 
     def _create(self) -> BinaryIO:
         if self._target.exists() and not self._target.is_file():
-            raise InvalidRequest(f"{self._target} cannot be written: it is no regular file")
+            raise InvalidRequest(f"{self._target} cannot be written: it is not a regular file")
         return self._part.open("wb")
 
     async def write(self, data: Buffer) -> None:

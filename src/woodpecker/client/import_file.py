@@ -118,7 +118,7 @@ class _Frames:
         await self._run(lambda: self._file.seek(0))
         magic = await self._read(len(form.MAGIC))
         if bytes(magic) != form.MAGIC:
-            raise Corrupt(f"{self._path} is no export file of Woodpecker", where=str(self._path))
+            raise Corrupt(f"{self._path} is not a Woodpecker export file", where=str(self._path))
         self.checksum.update(magic)
         self.offset = len(magic)
 
@@ -140,7 +140,8 @@ class _Frames:
         """Raises: Corrupt: something follows the last frame."""
         if await self._read(1):
             raise Corrupt(
-                f"{self.where}: something follows the end of the export", where=self.where
+                f"{self.where}: there is unexpected data after the end of the export",
+                where=self.where,
             )
 
     async def _read(self, size: int) -> bytes:
@@ -282,7 +283,7 @@ class _Plan:
     def _check_end(self, tail: Manifest, last: Register | None, where: str) -> None:
         found = (self._seq, self._digest, self._register, None)
         if found != (tail.next_seq, tail.digest, last, self._scan):
-            raise Corrupt(f"{where}: the totals do not fit what is in the file", where=where)
+            raise Corrupt(f"{where}: the totals do not match the contents of the file", where=where)
 
     def _report(self, tail: Manifest) -> ExportReport:
         return ExportReport(

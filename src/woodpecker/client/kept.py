@@ -31,6 +31,6 @@ async def on_kept(
             if now == manifest:
                 where = f"log {manifest.name!r}"
                 raise Corrupt(
-                    f"{where}: what the manifest names is not there: {error}", where=where
+                    f"{where}: data that the manifest refers to is missing: {error}", where=where
                 ) from error
             manifest = now

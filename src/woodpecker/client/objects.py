@@ -139,8 +139,8 @@ class LogObjects:
             there, _ = await objects.get(key)
             if memoryview(there) != memoryview(data):
                 raise AlreadyExists(
-                    f"log {self._log!r}: object {name!r} is there with other bytes; objects do not "
-                    "change, take another name"
+                    f"log {self._log!r}: object {name!r} already exists with different contents; objects are "
+                    "immutable, so use another name"
                 ) from None
 
     async def _manifest(self) -> Manifest:

@@ -161,7 +161,9 @@ class Walk:
             elif is_read_through(self._place, segment):
                 return
             else:
-                raise NotFound(f"log {self._name!r}: segment {segment.id} ended before its end")
+                raise NotFound(
+                    f"log {self._name!r}: segment {segment.id} is shorter than the manifest says"
+                )
 
     async def _blocks(self, source: BlockSource, segment: Segment) -> AsyncIterator[Block]:
         """Yield the blocks that continue the chain from the current position."""

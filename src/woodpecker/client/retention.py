@@ -73,7 +73,7 @@ async def trim(
         Conflict: with ``hold``, retention was at work all the time; try again. Unavailable, ...
     """
     if isinstance(before, bool) or not isinstance(before, int) or before < 0:
-        raise InvalidRequest(f"trim(before=) is a seq from 0 on, not {before!r}")
+        raise InvalidRequest(f"trim(before=) must be a seq of 0 or more, not {before!r}")
     manifest = await env.catalog.read(name, log_id=log_id)
     visible = await tail(env, name, log_id)
     if before > visible:

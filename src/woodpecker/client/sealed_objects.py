@@ -80,7 +80,10 @@ async def read_register(objects: ObjectStore, segment: Segment) -> Register:
     tail = await read_tail(objects, segment.sealed.key)
     if tail.footer.digest.hex() != segment.end.digest:
         where = f"{objects.url}/{segment.sealed.key}"
-        raise Corrupt(f"{where}: its footer is of another end than the manifest's", where=where)
+        raise Corrupt(
+            f"{where}: its footer and the manifest disagree about the end of the segment",
+            where=where,
+        )
     return tail.register
 
 

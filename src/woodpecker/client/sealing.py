@@ -89,7 +89,7 @@ async def seal_log(
                 continue  # somebody else sealed it, or trimmed it or what is before it, meanwhile
             where = f"log {name!r} segment {segment.id}"
             raise Corrupt(
-                f"{where} cannot be sealed, what the manifest names is not there: {error}",
+                f"{where} cannot be sealed, data that the manifest refers to is missing: {error}",
                 where=where,
             ) from error
         count += len(together)

@@ -128,5 +128,5 @@ class Sessions:
         """The sequence after the newest batch admitted. Raises: Conflict: forgotten."""
         known = self._admitted.get(producer)
         if known is None:
-            raise Conflict(f"producer {producer!r} was forgotten: open it anew")
+            raise Conflict(f"producer {producer!r} was forgotten: open it again")
         return known.last_sequence + 1

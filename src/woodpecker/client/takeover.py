@@ -48,7 +48,7 @@ async def take_over(
     )
     if register.ended:
         raise LogEnded(
-            f"log {name!r} was ended at seq {manifest.next_seq}: it takes no more entries"
+            f"log {name!r} was ended at seq {manifest.next_seq}: it accepts no more entries"
         )
     env.observer.event(Event.WRITER_OPENED, log=name, epoch=owner.epoch)
     return TakenOver(manifest=manifest, owner=owner, register=register)
@@ -112,7 +112,8 @@ async def _recover(
             now = await _still_mine(env, manifest, owner)
             if now == manifest and isinstance(error, NotFound):
                 raise Corrupt(
-                    f"log {name!r}: what its metadata names vanished while it was opened: {error}",
+                    f"log {name!r}: data that its metadata refers to disappeared while the log was being opened: "
+                    f"{error}",
                     where=name,
                 ) from error
             if now == manifest:

@@ -128,7 +128,7 @@ class _Walk:
                 tries = 0 if self._last != before else tries + 1
                 if tries == MOVED_TRIES:
                     where = f"log {self._name!r}"
-                    raise Corrupt(f"{where}: what the manifest names is not there: {error}", where=where) from error  # fmt: skip
+                    raise Corrupt(f"{where}: data that the manifest refers to is missing: {error}", where=where) from error  # fmt: skip
 
     async def _manifest(self) -> Manifest:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)

@@ -147,7 +147,7 @@ class WriterControl:
         """End the log permanently, close the writer, and return the seq after the last entry."""
         end = self._put_controls([EndLog()])
         self._committer.shut = LogEnded(
-            f"log {self.name!r} is being ended, and takes no more entries"
+            f"log {self.name!r} is being ended, and accepts no more entries"
         )
         try:
             await end[0]

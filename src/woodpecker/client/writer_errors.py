@@ -25,7 +25,7 @@ def error_of_stranded(cause: WoodpeckerError) -> WoodpeckerError:
     if isinstance(cause, OutcomeUnknown):
         return cause
     return OutcomeUnknown(
-        f"{cause}; ask writer.resolve() what became of the entries that were sent"
+        f"{cause}; call writer.resolve() to find out whether the entries that were sent were written"
     )
 
 

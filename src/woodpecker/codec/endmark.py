@@ -56,7 +56,7 @@ def parse(data: Buffer, *, where: str = "end mark") -> EndMark:
     """
     view = memoryview(data)
     if len(view) != END_MARK_BYTES or view[:8] != MAGIC:
-        raise Corrupt(f"{where}: this is no end mark", where=where)
+        raise Corrupt(f"{where}: this is not an end mark", where=where)
     _, version, log_id, segment_id, epoch, token, crc = _MARK.unpack(view)
     if crc != crc32(view[:_CRC_AT]):
         raise Corrupt(f"{where}: the end mark fails its checksum", where=where)

@@ -55,7 +55,7 @@ def decode(
     data = bytes(data)
     front = _FRONT.match(data)
     if front is None or not data.endswith(_BACK):
-        raise Corrupt(f"{where}: this is no {kind} record, or only a part of one", where=where)
+        raise Corrupt(f"{where}: this is not a complete {kind} record", where=where)
     value = data[front.end() : -len(_BACK)]
     if xxh3_128_hexdigest(data[: front.start(3)] + value) != front[3].decode():
         raise Corrupt(f"{where}: the {kind} record fails its checksum", where=where)
@@ -82,4 +82,6 @@ def convert(plain: object, decoder: Decoder[T], where: str) -> T:
 
 def nonsense(where: str, error: Exception) -> Corrupt:
     """For a value whose bytes are what was written, and yet are wrong."""
-    return Corrupt(f"{where}: its checksum is right, but it makes no sense: {error}", where=where)
+    return Corrupt(
+        f"{where}: its checksum is correct, but its contents are invalid: {error}", where=where
+    )

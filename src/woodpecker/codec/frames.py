@@ -194,8 +194,8 @@ class Parser:
                 "of Woodpecker; upgrade this one"
             )
         return Corrupt(
-            f"a frame claims a message of {meta_bytes} and a payload of {payload_bytes} bytes: at "
-            f"most {self.max_meta_bytes} and {self.max_payload_bytes} are taken here",
+            f"a frame claims a message of {meta_bytes} and a payload of {payload_bytes} bytes: at most "
+            f"{self.max_meta_bytes} and {self.max_payload_bytes} are accepted here",
             where="wire",
         )
 

@@ -37,7 +37,7 @@ def unpack_columns(batch: bytes | memoryview) -> RecordColumns:
     try:
         found = _read(data, head.count, head.base_ms)
     except IndexError:
-        raise Corrupt("a record that ends behind its batch") from None
+        raise Corrupt("a record extends past the end of its batch") from None
     if head.attributes & APPEND_TIME:
         found.times_ms = [head.newest_ms] * head.count
     # The offset deltas in a producer's batch are not validated, but those in a compacted one are.

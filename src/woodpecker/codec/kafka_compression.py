@@ -18,8 +18,8 @@ import zstandard
 from woodpecker.errors import Corrupt
 
 HOW_TO_GET = (
-    "Kafka's clients are served with the extra kafka: pip install 'woodpecker-wal[kafka]', "
-    "in a clone pip install '.[kafka]'"
+    "serving Kafka clients needs the kafka extra: pip install 'woodpecker-wal[kafka]', or in a clone pip install "
+    "'.[kafka]'"
 )
 # The framing of snappy-java is this magic, two versions, and then blocks with their lengths.
 _XERIAL = b"\x82SNAPPY\x00"

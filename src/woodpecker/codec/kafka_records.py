@@ -94,12 +94,12 @@ class Record:
 def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
     """Return the header if ``data`` is exactly one acceptable batch, or raise BadBatch."""
     if len(data) > max_bytes:
-        raise BadBatch(
-            Defect.TOO_LARGE, f"a batch of {len(data)} bytes, {max_bytes} are taken at most"
-        )
+        raise BadBatch(Defect.TOO_LARGE, f"a batch of {len(data)} bytes, the limit is {max_bytes}")
     head = read_head(data)
     if head.size != len(data):
-        raise BadBatch(Defect.INVALID, "more or less than one record batch for a partition")
+        raise BadBatch(
+            Defect.INVALID, "a request must hold exactly one record batch for each partition"
+        )
     if head.span != head.count:
         raise BadBatch(
             Defect.INVALID, f"a batch of {head.count} records whose last is {head.span - 1}"
@@ -123,7 +123,7 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
 def read_head(data: memoryview | bytes) -> BatchHead:
     """Parse the header at the start of ``data`` and ignore the rest. Raises: BadBatch."""
     if len(data) < HEAD.size:
-        raise BadBatch(Defect.INVALID, f"{len(data)} bytes are no record batch")
+        raise BadBatch(Defect.INVALID, f"{len(data)} bytes are not a valid record batch")
     base, length, epoch, magic, _, attributes, last, first_ms, newest_ms, *producer, count = (
         HEAD.unpack_from(data)
     )
@@ -180,7 +180,7 @@ def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) ->
             record, at = _read_record(plain, at, head.base_ms)
             records.append(record)
     except IndexError:
-        raise Corrupt("a record that ends behind its batch") from None
+        raise Corrupt("a record extends past the end of its batch") from None
     if head.attributes & APPEND_TIME:
         return [replace(record, time_ms=head.newest_ms) for record in records]
     return records
@@ -348,7 +348,7 @@ class OpenBatch:
             try:
                 records = _read_keyed(self._plain, at, min(STEP_RECORDS, self.head.count - first))
             except IndexError:
-                raise Corrupt("a record that ends behind its batch") from None
+                raise Corrupt("a record extends past the end of its batch") from None
             for record in records:
                 # Kafka's consumers number records by their deltas and native ones by counting, so
                 # a batch in which the two disagree has no offsets that compaction could keep.

@@ -135,7 +135,7 @@ def load(
     )
     if chosen["store"].value is None:
         raise InvalidRequest(
-            "no store is named, and this user has no home to keep one in: give --store, or set HOME"
+            "no store was given, and this user has no home directory for the default store: give --store, or set HOME"
         )
     _drop_strangers(chosen)
     for name in paths.PATHS:
@@ -194,7 +194,7 @@ def _small_file(path: Path) -> bytes:
     with path.open("rb") as file:
         data = file.read(LONGEST_FILE_BYTES + 1)
     if len(data) > LONGEST_FILE_BYTES:
-        raise InvalidRequest(f"{path} is larger than 1 MiB: this is no file of settings")
+        raise InvalidRequest(f"{path} is larger than 1 MiB: that is too large for a settings file")
     return data
 
 

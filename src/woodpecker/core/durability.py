@@ -34,7 +34,7 @@ def _by_journals(journals: int, *, in_bucket: bool) -> str:
     later = " Once it is sealed, it is only on the disk of the store, and is lost with that disk."
     if journals > COPIES:
         return "An acknowledged message is on two disks or more: it survives the loss of one" + (
-            ", and of all once it is in the bucket." if in_bucket else f".{later}"
+            ", and the loss of all disks once it is in the bucket." if in_bucket else f".{later}"
         )
     if journals == COPIES:
         return (
@@ -42,6 +42,6 @@ def _by_journals(journals: int, *, in_bucket: bool) -> str:
             "stop."
         ) + ("" if in_bucket else later)
     return (
-        "Too few journals answer: nothing new is acknowledged until a second one is back. To do without them, as in "
-        "a restored store: woodpecker cluster mode object"
+        "Too few journals answer: nothing new is acknowledged until a second one is back. To run without journals, "
+        "for example in a restored store, run: woodpecker cluster mode object"
     )

@@ -69,7 +69,7 @@ def obstacle(newcomer: Manner, there: Manner) -> str:
     if newcomer is Manner.ALONE and there is Manner.MEMBER:
         return "members of a cluster serve this store: add --advertise to join them"
     if newcomer is Manner.MEMBER and there is Manner.ALONE:
-        return "a `woodpecker up` without --advertise serves this store: start that one again with --advertise first"
+        return "a `woodpecker up` without --advertise serves this store: restart it with --advertise first"
     return ""
 
 

@@ -50,7 +50,9 @@ def salt_of(key: str) -> bytes:
     except ValueError:
         data = b""
     if not key.startswith(KEY_PREFIX) or len(data) != KEY_BYTES:
-        raise InvalidRequest(f"this is no key: one begins with {KEY_PREFIX} and has 52 characters")
+        raise InvalidRequest(
+            f"this is not a key: a key begins with {KEY_PREFIX} and has 52 characters"
+        )
     return data[:SALT_BYTES]
 
 
@@ -117,16 +119,16 @@ def read(value: str, path: str) -> Shown:
     """Parse a signature header. Raises: BadPass: it is malformed."""
     parts = value.removeprefix(SCHEME).split("/")
     if len(value) > _LONGEST or not 3 <= len(parts) <= 2 + MOST_PROOFS:
-        raise BadPass("a header of another form")
+        raise BadPass("the header has an unknown format")
     user, at, *texts = parts
     if not at.isascii() or not at.isdigit() or len(at) > 16:
-        raise BadPass("a header without its time")
+        raise BadPass("the header has no timestamp")
     try:
         proofs = tuple(urlsafe_b64decode(text) for text in texts)
     except ValueError:
         proofs = ()
     if not proofs or any(len(proof) != sha256().digest_size for proof in proofs):
-        raise BadPass("a header without a whole proof")
+        raise BadPass("the header's proof is incomplete")
     return Shown(user=user, at_ms=int(at), text=_text(user, int(at), path), proofs=proofs)
 
 

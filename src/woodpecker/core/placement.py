@@ -130,8 +130,8 @@ def contradiction(options: Options) -> str | None:
         return None
     if rule.strategy == "random" and not rule.zones and not rule.groups:
         return (
-            "affinity='hard' with placement='random' asks for nothing: choose another placement, or "
-            "list placement_zones or placement_groups"
+            "affinity='hard' with placement='random' has no effect: choose another placement, or list "
+            "placement_zones or placement_groups"
         )
     most = _safe_share(rule.replicas)
     needed = -(-rule.replicas // most)
@@ -376,14 +376,14 @@ def _path(
 def _refusal(candidates: Sequence[Candidate], rule: Rule) -> str:
     usable = sorted(c.node for c in candidates if c.standing < NodeFitness.OUT)
     wrong = [f"{c.node} {c.why}".rstrip() for c in candidates if c.standing is NodeFitness.OUT]
-    text = f"no {LEAST_MEMBERS} LogStore nodes can be used"
+    text = f"fewer than {LEAST_MEMBERS} LogStore nodes can be used"
     if len(usable) >= LEAST_MEMBERS:
         places = ", ".join(
             f"{c.node} (zone {c.zone or '-'}, group {c.group or '-'})"
             for c in sorted(candidates, key=lambda c: c.node)
             if c.standing < NodeFitness.OUT
         )
-        text = f"{rule.text}: no {LEAST_MEMBERS} nodes fit, of {places}"
+        text = f"{rule.text}: fewer than {LEAST_MEMBERS} nodes fit, of {places}"
     elif usable:
         text += f", only {usable[0]}"
     elif not candidates:

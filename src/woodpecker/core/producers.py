@@ -37,7 +37,7 @@ Verdict = Fresh | Repeat | Rejected
 def admit(known: ProducerState | None, *, producer: str, epoch: int, sequence: int) -> Verdict:
     """Judge one batch against the session's state, batches in flight included."""
     if known is None:
-        return Rejected(reason=f"producer {producer!r} is unknown or was forgotten: open it anew")
+        return Rejected(reason=f"producer {producer!r} is unknown or was forgotten: open it again")
     if epoch != known.epoch:
         return Rejected(
             reason=f"producer {producer!r} has epoch {known.epoch}, the batch has {epoch}: "

@@ -61,7 +61,7 @@ def decide(members: int, acks: int, votes: Mapping[int, Vote]) -> Decided | Unde
     if len(votes) < members and (is_short or full < fence_cover(members, acks)):
         return Undecided(missing=tuple(i for i in range(members) if i not in votes))
     if is_short:
-        raise Contradiction(f"block {confirmed} was acknowledged, and no member has it any more")
+        raise Contradiction(f"block {confirmed} was acknowledged, and no replica has it any more")
     if end is None:
         return Decided(tip=None, holders=tuple(votes))
     if any(tip.number == end.number and tip != end for tip in tips):

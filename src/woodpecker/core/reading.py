@@ -245,7 +245,7 @@ def as_timestamp_us(moment: datetime) -> int:
     """
     if moment.utcoffset() is None:
         raise InvalidRequest(
-            f"datetime {moment.isoformat()} has no timezone: it could mean many moments; "
-            "use datetime(..., tzinfo=timezone.utc) or .astimezone()"
+            f"datetime {moment.isoformat()} has no timezone: it is ambiguous; use datetime(..., tzinfo=timezone.utc) "
+            "or .astimezone()"
         )
     return max(0, (moment - EPOCH) // timedelta(microseconds=1))

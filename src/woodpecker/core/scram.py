@@ -83,7 +83,7 @@ class ClientStart:
         """To the server's first message. Raises: ScramError: it is none."""
         found = _parts(first, "r", "s", "i")
         if not found["r"].startswith(self.nonce) or found["r"] == self.nonce:
-            raise ScramError("the server's nonce does not go on from ours")
+            raise ScramError("the server's nonce does not start with the client's nonce")
         salt, count = _decoded(found["s"]), found["i"]
         if not count.isascii() or not count.isdigit() or not 1 <= int(count) <= 1_000_000:
             raise ScramError(f"the server asks for {count[:20]!r} iterations")
@@ -207,7 +207,7 @@ def _decoded(text: str) -> bytes:
     try:
         return b64decode(text, validate=True)
     except (Base64Error, ValueError):
-        raise ScramError("a part of a SCRAM message is no base64") from None
+        raise ScramError("part of a SCRAM message is not valid base64") from None
 
 
 def _escaped(user: str) -> str:

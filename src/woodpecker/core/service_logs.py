@@ -29,6 +29,6 @@ def check_free(manifest: Manifest, *, by: Claim | None = None) -> None:
     service = service_of(manifest)
     if service is not None and by != manifest.claim:
         raise InvalidRequest(
-            f"log {manifest.name!r} is in use by the {service} of this store, which keeps channels in it: "
-            "nothing was changed; `woodpecker channel trim` and `channel delete` make room"
+            f"log {manifest.name!r} is in use by the {service} of this store, which keeps channels in it: nothing was "
+            "changed; `woodpecker channel trim` and `channel delete` free up space"
         )

@@ -25,5 +25,5 @@ def expanded(path: str | os.PathLike[str]) -> Path:
         return Path(path).expanduser()
     except RuntimeError:
         raise InvalidRequest(
-            f"{os.fspath(path)}: there is no such home: write the path in full"
+            f"{os.fspath(path)}: there is no such home directory: write the path in full"
         ) from None

@@ -170,7 +170,7 @@ async def connect(
         if not isinstance(error.__cause__, EOFError | ConnectionError):
             raise
         raise refused or InvalidRequest(
-            f"the Kafka server at {client.address} wants a login: give a user's key with WOODPECKER_KEY, "
-            "the cluster's secret with WOODPECKER_SECRET_FILE, or its store with --store"
+            f"the Kafka server at {client.address} requires a login: give a user's key with WOODPECKER_KEY, the "
+            "cluster's secret with WOODPECKER_SECRET_FILE, or its store with --store"
         ) from None
     return client

@@ -56,8 +56,8 @@ IS_SHARE_GROUP = "it is a share group, so consumers need another group.id"
 LIMITS = {
     Error.INCONSISTENT_GROUP_PROTOCOL: "all members need the same group.protocol and an assignor "
     "in common; stop them all to change either",
-    Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
-    Error.INVALID_REQUEST: f"its ids and protocol names may take {NAMES_MAX_BYTES} bytes together",
+    Error.GROUP_MAX_SIZE_REACHED: f"a group may have at most {MEMBERS_MAX} members",
+    Error.INVALID_REQUEST: f"its ids and protocol names may take at most {NAMES_MAX_BYTES} bytes together",
 }
 
 Outcome = Joined | Synced | Answer | Error

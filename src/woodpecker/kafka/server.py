@@ -65,8 +65,8 @@ def _parse_address(address: str, text: str) -> tuple[str, int]:
 
 def _no_address(text: str) -> InvalidRequest:
     return InvalidRequest(
-        f"--kafka {text} is no address: give HOST:PORT, and behind = what clients are told, "
-        "such as 0.0.0.0:9092=localhost:9092; or off"
+        f"--kafka {text} is not an address: give HOST:PORT, off, or HOST:PORT=ADVERTISED_ADDRESS such as "
+        "0.0.0.0:9092=localhost:9092"
     )
 
 

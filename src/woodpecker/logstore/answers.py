@@ -9,11 +9,11 @@ from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, Woodpecke
 
 _MEANING = {
     Verdict.FENCED: (Fenced.code, "another writer has ended this segment"),
-    Verdict.GONE: (NotFound.code, "sealed or deleted: the manifest says what became of it"),
+    Verdict.GONE: (NotFound.code, "sealed or deleted: the manifest has its current state"),
     Verdict.FOREIGN: (Conflict.code, "meant for another incarnation of this node"),
     Verdict.RETIRED: (Unavailable.code, "this copy has lost records and takes no more blocks"),
     Verdict.GAP: (Conflict.code, "blocks before this one are missing here"),
-    Verdict.MISMATCH: (Conflict.code, "this contradicts what is here"),
+    Verdict.MISMATCH: (Conflict.code, "the request conflicts with what this node has stored"),
     Verdict.NOT_FENCED: (Conflict.code, "only a fenced copy is repaired"),
 }
 
@@ -35,4 +35,4 @@ def by_error(error: Exception) -> RefusedReply:
         return RefusedReply(code=error.code, text=str(error))
     if isinstance(error, OSError):
         return RefusedReply(code=Unavailable.code, text=f"the node's disk failed: {error}")
-    return RefusedReply(code=WoodpeckerError.code, text=f"a bug of the node: {error!r}")
+    return RefusedReply(code=WoodpeckerError.code, text=f"an internal error in the node: {error!r}")

@@ -238,8 +238,8 @@ def _lock(path: Path) -> int:
         holder = os.pread(fd, 20, 0).decode(errors="replace").strip()
         os.close(fd)
         raise Unavailable(
-            f"{path.parent} is in use by another node (pid {holder or 'unknown'}): "
-            "end that one, or choose another directory"
+            f"{path.parent} is in use by another node (pid {holder or 'unknown'}): stop that node, or choose another "
+            "directory"
         ) from None
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
@@ -263,7 +263,7 @@ def _replace(directory: Path, name: str, data: bytes) -> None:
 def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile, _Spare | None]:
     """The file, and the spare if it is made of it."""
     if path.exists():
-        raise FileExistsError(errno.EEXIST, "the journal file is there already", str(path))
+        raise FileExistsError(errno.EEXIST, "the journal file already exists", str(path))
     used_files.forget(path)
     file = None if spare is None else DataFile.open_to_overwrite(spare.path)
     if file is None:

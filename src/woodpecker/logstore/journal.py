@@ -306,8 +306,8 @@ class Journal:
 
     def _fail(self, error: OSError) -> None:
         self.failure = Unavailable(
-            f"node {self._state.node} stops: its journal could not be written ({error}); what is on its "
-            "disk is judged when it starts again"
+            f"node {self._state.node} stops: its journal could not be written ({error}); its disk is checked when it "
+            "restarts"
         )
         groups = [*self._at_disk, *self._waiting]
         self._at_disk.clear()
@@ -325,7 +325,10 @@ class Journal:
                 done(error)
             except Exception as bug:  # noqa: BLE001
                 self._loop.call_exception_handler(
-                    {"message": "who was told of a journal group raised", "exception": bug}
+                    {
+                        "message": "a callback for a journal write raised an exception",
+                        "exception": bug,
+                    }
                 )
         self._telling = None
 

@@ -329,8 +329,8 @@ class NodeMaintenance:
         if name not in self._unknown:
             self._unknown.add(name)
             _log.error(
-                "log %s is not in the metadata at %s: what this node holds of it is kept. All is well if "
-                "the log was deleted more than 30 days ago; else old metadata was put in place",
+                "log %s is not in the metadata at %s: this node keeps its blocks. That is expected if the log was "
+                "deleted more than 30 days ago. Otherwise the metadata was replaced with an old copy",
                 name,
                 self._env.catalog.store.url,
             )
@@ -442,7 +442,7 @@ class NodeMaintenance:
         def command(now: Manifest | None) -> Command:
             if now is None or now.open_segment != segment:
                 raise Fenced(
-                    f"log {name!r}: its writer has gone on elsewhere", outcome="not_written"
+                    f"log {name!r}: its writer has continued elsewhere", outcome="not_written"
                 )
             return OpenWriter(
                 log_id=now.log_id, seen_epoch=segment.epoch, token=token, claim=now.claim

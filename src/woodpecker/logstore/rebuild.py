@@ -74,8 +74,8 @@ class Rebuild:
         if draft is None:
             if header.era >= len(self._incarnations):
                 raise Corrupt(
-                    "the disk's identity is older than its journal: one of the two was put back; "
-                    "remove the whole directory to start as a new node",
+                    "the disk's identity is older than its journal: one of them was restored from a copy; remove the "
+                    "whole directory to start as a new node",
                     where="identity",
                 )
             replica = Replica(incarnation=self._incarnations[header.era], epoch=header.epoch)

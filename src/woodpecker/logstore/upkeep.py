@@ -98,7 +98,7 @@ class Upkeep:
             except Unavailable:
                 return  # the journal has failed: the node stops
             except OSError as error:
-                _log.warning("journal upkeep failed and is tried again: %s", error)
+                _log.warning("journal upkeep failed and will be retried: %s", error)
 
     def admits(self, size_bytes: int) -> bool:
         """Whether there is room for a block of a writer."""
@@ -114,8 +114,8 @@ class Upkeep:
         if self.pressure < HARD:
             return "the next file of its journal is not there yet"
         return (
-            f"its disk is full up to the hard watermark ({self.used_bytes} of {self.room_bytes} bytes "
-            "in use); it takes blocks again when segments have been sealed"
+            f"its disk is full up to the hard watermark ({self.used_bytes} of {self.room_bytes} bytes in use); it "
+            "accepts blocks again when segments have been sealed"
         )
 
     def _fits(self, size_bytes: int, reserve: int) -> bool:

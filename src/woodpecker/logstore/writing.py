@@ -313,12 +313,12 @@ class Writing:
                 "it larger journal files, or write smaller entries"
             )
         if self.refuses_new and (copy is None or not copy.size_bytes):
-            raise Unavailable(f"node {node} is drained and takes no more segments")
+            raise Unavailable(f"node {node} is drained and accepts no more segments")
         if not has_room:
             raise Overloaded(f"node {node} has no room for blocks: {self._upkeep.room_text()}")
         queued = self._journal.queued_bytes
         if queued and queued + size_bytes > settings.queue_max_bytes:
-            raise Overloaded(f"node {node}: {queued} bytes wait for its disk already")
+            raise Overloaded(f"node {node}: {queued} bytes are already waiting for its disk")
 
     def _new_copy(self, target: Target, name: str, decision: Decision) -> Copy:
         """Create the copy of a segment that is new here. Raises: InvalidRequest, Unavailable."""

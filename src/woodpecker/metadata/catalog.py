@@ -76,10 +76,10 @@ class Catalog:
         manifest = seen.manifest
         if manifest is None or manifest.is_tombstone or manifest.deleting:
             raise NotFound(
-                f"log {name!r} does not exist in {self.store.url}; `woodpecker log list` shows those there are"
+                f"log {name!r} does not exist in {self.store.url}; `woodpecker log list` lists the existing ones"
             )
         if log_id is not None and manifest.log_id != log_id:
-            raise NotFound(f"log {name!r} was deleted and created anew: open it again")
+            raise NotFound(f"log {name!r} was deleted and created again: open it again")
         return manifest, seen.version
 
     async def names(self, prefix: str = "", *, dead: bool = False) -> list[str]:

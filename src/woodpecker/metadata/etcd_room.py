@@ -31,5 +31,5 @@ class EtcdRoom:
                 f"writes once that is full: defragment it, and {COMPACT}"
             )
         if self.revisions > MANY_REVISIONS and not self.is_compacted:
-            return f"etcd has kept all its {self.revisions:,} revisions, and will be full one day: {COMPACT}"
+            return f"etcd has kept all its {self.revisions:,} revisions, and will eventually run out of space: {COMPACT}"
         return ""

@@ -84,5 +84,7 @@ def login_of(given: str, environ: Mapping[str, str]) -> EtcdLogin | None:
 
 def _timeout_ms(text: str) -> int:
     if not text.isascii() or not text.isdigit() or int(text) == 0:
-        raise InvalidRequest(f"metadata=etcd://: timeout_ms={text!r}: a whole number from 1 on")
+        raise InvalidRequest(
+            f"metadata=etcd://: timeout_ms={text!r}: use a whole number of at least 1"
+        )
     return int(text)

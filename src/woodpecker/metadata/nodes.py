@@ -233,7 +233,7 @@ class NodeDirectory:
         if sighting.silent_ms >= record.dead_after_ms:
             standing, why = (
                 NodeFitness.OUT,
-                f"has been silent for {record.dead_after_ms / 1000:.0f} s or more",
+                f"has sent no heartbeat for {record.dead_after_ms / 1000:.0f} s or more",
             )
         if not record.is_up:
             standing, why = NodeFitness.OUT, "was stopped"

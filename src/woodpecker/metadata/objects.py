@@ -123,7 +123,7 @@ class ObjectMetadata(LeasesAsRecords):
         info = await self._store.head(key)
         if (None if info is None else info.etag) == expect:
             raise Unavailable(
-                f"{self.url}: {key} is as it was read, and yet the store refuses to write it ({error}): "
+                f"{self.url}: {key} has not changed since it was read, but the store refuses to write it ({error}): "
                 "look for a lock on the object, or a proxy that changes ETags"
             ) from error
 

@@ -69,7 +69,7 @@ class Renewal:
         while True:
             await self._runtime.sleep_ms(pause_ms)
             if self.lost:
-                why = f"it was not renewed within {self._ttl_ms / 1000:g} s (a pause of this process?)"
+                why = f"it was not renewed within {self._ttl_ms / 1000:g} s (was this process paused?)"
                 break
             try:
                 self._until_ms = await self._renew() + self._ttl_ms
@@ -80,4 +80,8 @@ class Renewal:
             except WoodpeckerError as error:
                 _log.warning("lease %s not renewed, trying again: %s", self._name, error)
                 pause_ms = self._ttl_ms / RETRIES_PER_TTL
-        _log.warning("lease %s is lost: %s; what needs it waits until it is free", self._name, why)
+        _log.warning(
+            "lease %s is lost: %s; the work that needs it waits until the lease is free",
+            self._name,
+            why,
+        )

@@ -75,8 +75,8 @@ class ReadOnlyDatabase:
         ):
             if not check_application(db, self._path):
                 raise NotFound(
-                    f"{self._path} is empty: no metadata database; create a log first, or put back what "
-                    "belongs to it (a copy needs metadata.sqlite-wal, too)"
+                    f"{self._path} is empty: no metadata database; create a log first, or restore the missing files "
+                    "(a copy needs metadata.sqlite-wal, too)"
                 )
             return work(db)
 

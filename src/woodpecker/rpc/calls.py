@@ -82,7 +82,7 @@ class Calls:
             told(outcome)
         except Exception as bug:  # noqa: BLE001  of one request: the others go on
             self._loop.call_exception_handler(
-                {"message": "who was told of an answer raised", "exception": bug}
+                {"message": "a callback for a response raised an exception", "exception": bug}
             )
 
     def _ending(self, timeout_ms: int) -> dict[int, None]:
@@ -109,8 +109,8 @@ class Calls:
             call = self._waiting.pop(number)
             what = str(call.request.__struct_config__.tag)
             why = (
-                f"{self.peer} did not answer within {call.timeout_ms} ms ({what}); whether it was "
-                "done is not known"
+                f"{self.peer} did not answer within {call.timeout_ms} ms ({what}); it is not known whether it took "
+                "effect"
             )
             self._tell(call.told, Unavailable(why))
         self._set_timer()

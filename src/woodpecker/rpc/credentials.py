@@ -200,6 +200,6 @@ def nodes_of(url: str) -> list[str]:
         host, _, port = address.rpartition(":")
         if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
             raise InvalidRequest(
-                f"{SCHEME}{netloc}: {address!r} is no node: use {SCHEME}host:port,host:port"
+                f"{SCHEME}{netloc}: {address!r} is not a node address: use {SCHEME}host:port,host:port"
             )
     return addresses

@@ -70,7 +70,7 @@ def check_hello(said: Hello, asked: Challenge, secrets: Sequence[bytes]) -> byte
         right = _proof(secret, b"client", asked.nonce, said.nonce)
         if any(hmac.compare_digest(shown, right) for shown in (said.proof, *said.others[:MOST])):
             return secret
-    raise InvalidRequest("the shared secret is not the one of this cluster")
+    raise InvalidRequest("the shared secret does not match this cluster's")
 
 
 def welcome(
@@ -95,7 +95,7 @@ def check_welcome(told: Welcome, said: Hello, asked: Challenge, secrets: Sequenc
     rights = [_proof(secret, b"node", said.nonce, asked.nonce) for secret in secrets]
     if rights and not any(hmac.compare_digest(told.proof, right) for right in rights):
         raise InvalidRequest(
-            "the node could not prove that it knows the shared secret: it is not of this cluster"
+            "the node could not prove that it knows the shared secret: it does not belong to this cluster"
         )
 
 

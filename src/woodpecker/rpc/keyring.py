@@ -90,7 +90,11 @@ class _Read(Generic[T]):
         try:
             self._value = self._read(self._files)
         except (InvalidRequest, OSError) as error:
-            _log.warning("what %s said goes on: %s", self._files[0], error)
+            _log.warning(
+                "%s cannot be reloaded, so its previous contents stay in use: %s",
+                self._files[0],
+                error,
+            )
         else:
             if self._seen is not None:
                 _log.info("%s was read again", self._files[0])

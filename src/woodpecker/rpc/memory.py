@@ -87,7 +87,7 @@ class MemoryNetwork:
         def give_up() -> None:
             if (source, target) in self._cuts:
                 for line in doomed:
-                    line.snap("nothing was heard of the other side for too long")
+                    line.snap("the other side stopped responding")
 
         asyncio.get_running_loop().call_later(self.dead_after_ms / 1000, give_up)
 
@@ -196,7 +196,7 @@ class MemoryTransport:
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise Closed("this client is closed: it makes no links to nodes")
+            raise Closed("this client is closed: it cannot connect to nodes")
 
 
 class MemoryLink:
@@ -257,7 +257,7 @@ class MemoryLink:
 
     def _snapped(self, why: str) -> None:
         self._closed.set()
-        self._calls.fail(f"{self._peer}: {why}; what was under way may have been done")
+        self._calls.fail(f"{self._peer}: {why}; requests in flight may have taken effect")
 
 
 def _reply(message: AnyMessage) -> Reply:

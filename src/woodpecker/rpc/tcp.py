@@ -145,7 +145,7 @@ class TcpTransport:
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise Closed("this client is closed: it makes no links to nodes")
+            raise Closed("this client is closed: it cannot connect to nodes")
 
     def _ended(self, link: TcpLink) -> None:
         self._links.pop(link, None)
@@ -156,5 +156,5 @@ def split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
-        raise InvalidRequest(f"{address!r} is no address of a node: host:port is expected")
+        raise InvalidRequest(f"{address!r} is not a node address: host:port is expected")
     return host, int(port)

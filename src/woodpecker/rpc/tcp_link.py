@@ -139,7 +139,7 @@ class TcpLink:
         self._why_closed = why
         self.is_open = False
         self._closed.set()
-        self._calls.fail(f"{self._peer}: {why}; what was under way may have been done")
+        self._calls.fail(f"{self._peer}: {why}; requests in flight may have taken effect")
         if not self.greeted.done():
             self.greeted.set_exception(_refusal(self._peer, why, error))
         self._ended(self)
@@ -191,7 +191,7 @@ class TcpLink:
 def _refusal(peer: str, why: str, error: Exception | None) -> WoodpeckerError:
     """Why there was no hello."""
     if isinstance(error, Corrupt | InvalidRequest):
-        return InvalidRequest(f"{peer} is no LogStore node: {why}")
+        return InvalidRequest(f"{peer} is not a LogStore node: {why}")
     if isinstance(error, ssl.SSLError):
         return InvalidRequest(f"{peer}: TLS failed: {error}")
     return Unavailable(f"{peer}: {why}, in the hello")

@@ -208,7 +208,7 @@ class TcpServer:
     def _turn_away(self, sock: socket.socket) -> None:
         most = self.settings.max_connections
         refusal = RefusedReply(
-            code=Overloaded.code, text=f"the node has {most} connections, and takes no more"
+            code=Overloaded.code, text=f"the node has {most} connections, which is its limit"
         )
         with suppress(OSError):
             if self._tls.context is None:

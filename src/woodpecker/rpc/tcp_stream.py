@@ -140,7 +140,7 @@ class Stream(asyncio.BufferedProtocol):
             for frame in self.parser.received(nbytes):
                 self._owner.took(frame)
         except (Corrupt, InvalidRequest) as error:
-            self.abort(f"it sent what is no frame: {error}", error)
+            self.abort(f"it sent an invalid frame: {error}", error)
 
     def eof_received(self) -> None:
         """The peer has closed; asyncio closes in return."""
@@ -188,7 +188,7 @@ class Stream(asyncio.BufferedProtocol):
         self._silent_ms = 0 if heard else self._silent_ms + self._settings.keepalive_ms
         self._has_sent = self._has_heard = False
         if self._silent_ms >= self._settings.dead_after_ms:
-            self.abort(f"nothing was heard of it for {self._silent_ms} ms")
+            self.abort(f"it has not responded for {self._silent_ms} ms")
 
     def _cannot_send(self, error: OSError) -> None:
         self.abort(_text(error))

@@ -73,7 +73,10 @@ class Certificates:
             try:
                 self._context = self._make(self._access)
             except InvalidRequest as error:
-                _log.warning("the certificates stay as they were: %s", error)
+                _log.warning(
+                    "the certificates cannot be reloaded, so the previous ones stay in use: %s",
+                    error,
+                )
             else:
                 _log.info("the certificates were read again")
         return self._context
@@ -126,12 +129,12 @@ async def why_refused(host: str, port: int, access: Access) -> str:
             if await reader.read(1):
                 return ""
     except ssl.SSLCertVerificationError as error:
-        return f"its certificate is not good: {error.verify_message}"
+        return f"its certificate is not valid: {error.verify_message}"
     except ConnectionResetError:
         if writer is None:
             return ""
     except ssl.SSLError as error:
-        no_tls = "it speaks no TLS: leave out tls_ca, tls_cert and tls_key"
+        no_tls = "it does not use TLS: leave out tls_ca, tls_cert and tls_key"
         return no_tls if error.reason == "WRONG_VERSION_NUMBER" else ""
     except (OSError, TimeoutError):
         return ""
@@ -143,7 +146,7 @@ async def why_refused(host: str, port: int, access: Access) -> str:
     if access.tls_cert is None:
         return NEEDS_CERTIFICATE
     return (
-        f"it does not take the certificate in {access.tls_cert}: has another authority signed it?"
+        f"it does not accept the certificate in {access.tls_cert}: has another authority signed it?"
     )
 
 
@@ -221,4 +224,4 @@ def _check_dates(file: str | Path, where: str) -> None:
     if ssl.cert_time_to_seconds(found["notAfter"]) < now_s:
         raise InvalidRequest(f"{where}: the certificate has expired on {found['notAfter']}")
     if ssl.cert_time_to_seconds(found["notBefore"]) > now_s:
-        raise InvalidRequest(f"{where}: the certificate is not good before {found['notBefore']}")
+        raise InvalidRequest(f"{where}: the certificate is not valid before {found['notBefore']}")

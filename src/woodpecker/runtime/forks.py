@@ -77,9 +77,9 @@ def _load_again(library: Library) -> ModuleType:
         return load_anew(library, _USERS[library])
     except (OSError, ImportError, AttributeError) as error:
         raise InvalidRequest(
-            f"this process was forked from one that had used {library}, whose threads do not come along, and a "
-            f"second copy cannot be loaded ({error}): start workers by 'spawn' or 'forkserver', or connect in "
-            "the workers only and not before the fork"
+            f"this process was forked from one that had used {library}, whose threads do not survive a fork, and a "
+            f"second copy cannot be loaded ({error}): start workers by 'spawn' or 'forkserver', or connect in the "
+            "workers only and not before the fork"
         ) from error
 
 

@@ -78,8 +78,8 @@ class Portal:
     def _refusal(self) -> WoodpeckerError:
         if self._close.alive:
             return InvalidRequest(
-                "a blocking call inside the client's own thread would wait for itself: "
-                "do it in another thread than the callback's"
+                "a blocking call inside the client's own thread would deadlock: make the call from another thread, "
+                "outside the callback"
             )
         return Closed("this client is closed, or belongs to the process that forked this one")
 

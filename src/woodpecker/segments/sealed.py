@@ -191,7 +191,9 @@ class SealedSource(ReadsAhead):
         if found != (self._ref.log_id, segment.id, segment.epoch) or found_at != (
             index.numbers[position], index.base_seqs[position], index.counts[position],
         ):  # fmt: skip
-            raise Corrupt(f"{where}: a block of another place lies here", where=where)
+            raise Corrupt(
+                f"{where}: this block belongs to a different log, segment or position", where=where
+            )
         return block
 
     def _check_link(self, block: Block, previous: bytes | None) -> None:

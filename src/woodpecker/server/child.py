@@ -115,7 +115,7 @@ class Child:
             async with asyncio.timeout(END_S):
                 await process.wait()
         except TimeoutError:
-            _log.error("%s did not end in %.0f s and is killed", self.title, END_S)
+            _log.error("%s did not stop within %.0f s and is being killed", self.title, END_S)
         finally:
             if process.returncode is None:
                 process.kill()
@@ -159,7 +159,9 @@ class Child:
                 word = await self._next_word()
             _log.error("%s has ended: %s", self.title, word.error)
             if word.is_final:
-                _log.error("%s is not started again: this process serves on without it", self.title)
+                _log.error(
+                    "%s will not be restarted: this process keeps serving without it", self.title
+                )
                 return
             ran_ms = self._runtime.monotonic_ms() - began_ms
             failures = 1 if ran_ms > STEADY_MS else failures + 1

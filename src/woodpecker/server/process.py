@@ -203,7 +203,7 @@ class Process(Generic[Facts]):
                 if str(error) != said:
                     said = str(error)
                     self._log.warning(
-                        "%s waits for its store, and tries again: %s", self.base.title, said
+                        "%s is waiting for its store and will retry: %s", self.base.title, said
                     )
                 await backoff.pause()
 

@@ -62,8 +62,8 @@ def open_store(
     """
     if settings.storage_class.upper() in _ARCHIVES[settings.scheme]:
         raise InvalidRequest(
-            f"{settings.url}: what lies in the storage class {settings.storage_class} cannot be read before it is "
-            "restored: choose one that can be read at once"
+            f"{settings.url}: objects in the storage class {settings.storage_class} must be restored before they can "
+            "be read: choose a class with immediate access"
         )
     retry_config = cast(
         "RetryConfig",
@@ -315,7 +315,7 @@ def _azure_provider(settings: StoreSettings) -> Any:  # noqa: ANN401  typed for 
 def _client_options(settings: StoreSettings, env: Mapping[str, str], endpoint: str) -> ClientConfig:
     if endpoint and not (endpoint.startswith(_WEB) and urlsplit(endpoint).hostname):
         raise InvalidRequest(
-            f"{settings.url}: the endpoint {endpoint!r} is no URL: write https://host or http://host:port"
+            f"{settings.url}: the endpoint {endpoint!r} is not a URL: write https://host or http://host:port"
         )
     allowed = settings.allow_http or env.get("AWS_ALLOW_HTTP", "").lower() in ("true", "1")
     plain = endpoint.startswith("http://")

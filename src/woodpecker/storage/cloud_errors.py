@@ -59,7 +59,7 @@ _WANTS_CHECKSUM = re.compile(r"Content-MD5|x-amz-checksum", re.IGNORECASE)
 
 # Services use few statuses for many things. True: it may pass. The request was not carried out.
 _ARCHIVED = "it is archived: restore it, and keep logs in a class that can be read at once"
-_KEPT = "a retention policy forbids to change it: use a prefix that it does not cover"
+_KEPT = "a retention policy forbids changing it: use a prefix that it does not cover"
 _BY_CODE: Mapping[str, tuple[bool, str]] = {
     "RequestTimeTooSkewed": (True, "the clock of this machine is wrong: set it"),
     "ContainerBeingDeleted": (True, "the container is being deleted"),
@@ -203,8 +203,8 @@ def map_refusal(
     denied = isinstance(error, PermissionDeniedError | UnauthenticatedError)
     if denied or failure.status in (401, 403) or failure.code in (*_BAD_CREDENTIALS, *_DENIED):
         text = (
-            f"{where}: the credentials are refused ({failure.reason}); "
-            f"{_CREDENTIALS_HELP[settings.scheme]}, and check the rights on the bucket"
+            f"{where}: the credentials are refused ({failure.reason}); {_CREDENTIALS_HELP[settings.scheme]}, and "
+            "check the permissions on the bucket"
         )
         has_run_out = is_let_in and failure.code in _BAD_CREDENTIALS
         return Unavailable(text) if has_run_out else InvalidRequest(text)
@@ -215,15 +215,18 @@ def _map_status(
     error: BaseException, failure: Failure, where: str, *, is_let_in: bool
 ) -> WoodpeckerError | None:
     if isinstance(error, NotSupportedError) or failure.status == 501:
-        return InvalidRequest(f"{where}: this store does not do what is needed: {failure.reason}")
+        return InvalidRequest(f"{where}: this store lacks a required feature: {failure.reason}")
     if 300 <= failure.status < 400 and failure.status != 304:
         return InvalidRequest(
-            f"{where}: the bucket lives elsewhere ({failure.reason}); set region or endpoint"
+            f"{where}: the bucket is in another region or at another endpoint ({failure.reason}); set region or "
+            "endpoint"
         )
     if failure.status == 429:
         return Unavailable(f"{where}: {failure.reason}: too many requests; try again later")
     if failure.status == 400 and not failure.code and is_let_in:  # a HEAD has no room for a reason
-        return Unavailable(f"{where}: HTTP 400, as for keys that have run out; try again later")
+        return Unavailable(
+            f"{where}: HTTP 400, which may mean that the credentials have expired; try again later"
+        )
     if failure.status in (400, 405, 411, 413) and not failure.may_pass:
         return InvalidRequest(f"{where}: the request is refused: {failure.reason}")
     return None
@@ -258,13 +261,13 @@ def map_write(
         assert refusal is not None
         return refusal
     if failure.code in _TAKEN:
-        return AlreadyExists(f"{where}: the object is there already")
+        return AlreadyExists(f"{where}: the object already exists")
     if failure.status == 409 and settings.scheme != "az":
         # a rival write is under way, and it may fail: the key may be taken or free (Azure says so
         # when the key is taken)
         return OutcomeUnknown(f"{where}: {failure.reason}; read the object before writing again")
     if isinstance(error, AlreadyExistsError):
-        return AlreadyExists(f"{where}: the object is there already")
+        return AlreadyExists(f"{where}: the object already exists")
     refusal = map_refusal(error, failure, settings, is_let_in=is_let_in)
     if refusal is not None:
         return refusal

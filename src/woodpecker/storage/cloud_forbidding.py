@@ -107,7 +107,7 @@ def explain_overwrite(settings: StoreSettings) -> str:
 def explain_no_swap(settings: StoreSettings) -> str:
     """Why there are no records in the bucket, and what to give instead."""
     return (
-        f"{settings.url} has no compare-and-swap, so metadata cannot lie there: give "
+        f"{settings.url} has no compare-and-swap, so metadata cannot be kept there: give "
         "metadata='etcd://host:2379/prefix', or metadata='file:///dir' for one machine (--metadata)"
     )
 

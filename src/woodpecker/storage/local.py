@@ -168,7 +168,7 @@ class LocalObjectStore:
             temp.write(data)
             files.sync_file(temp.fd)
             if not temp.link_to(path):
-                raise AlreadyExists(f"{self.url}: object {path} is there already")
+                raise AlreadyExists(f"{self.url}: object {path} already exists")
             files.settle(path)
             return files.facts_of(os.fstat(temp.fd)).etag
 

@@ -62,7 +62,7 @@ def translate(error: OSError, what: str) -> WoodpeckerError:
         return Unavailable(f"{reason}; nothing was written: free space and try again")
     if error.errno in _NOT_ALLOWED:
         return InvalidRequest(
-            f"{reason}; see to owner and mode, or open with read_only=True to read"
+            f"{reason}; check the owner and mode, or open with read_only=True to read"
         )
     if error.errno in _BAD_NAME:
         return InvalidRequest(f"{reason}; choose another name")

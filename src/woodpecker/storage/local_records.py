@@ -83,7 +83,7 @@ class Records:
             written = self._commit(path, base, bytes(data) + b"\n", token, now_ms)
             if written is not None:
                 return written
-        raise AlreadyExists(f"record {path.removesuffix(RECORD_SUFFIX)} is there already")
+        raise AlreadyExists(f"record {path.removesuffix(RECORD_SUFFIX)} already exists")
 
     def replace(self, path: str, data: Buffer, etag: str, token: str, now_ms: int) -> Version:
         """Write the successor of the version ``etag``. Raises: Conflict, OutcomeUnknown, OSError."""
@@ -137,7 +137,7 @@ class Records:
             raise OutcomeUnknown(f"{path}: version {number} was written, {error}") from error
         if not first:
             raise OutcomeUnknown(
-                f"{path}: later versions than {number} exist; read the record to see what became of it"
+                f"{path}: later versions than {number} exist; read the record to see whether the write took effect"
             )
 
     def _clean(self, path: str, number: int, now_ms: int) -> None:
@@ -181,5 +181,5 @@ def _read(path: str, number: int) -> Version | None:
     finally:
         os.close(fd)
     if content and not content.endswith(b"\n"):
-        raise Corrupt(f"{target}: the record does not end as it was written", where=target)
+        raise Corrupt(f"{target}: the record is truncated or damaged", where=target)
     return Version(number=number, facts=facts, value=content[:-1] if content else None)

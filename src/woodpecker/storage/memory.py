@@ -65,7 +65,7 @@ class MemoryObjectStore:
     async def create(self, key: str, data: Buffer) -> str:
         self._check(key)
         if key in self._bucket.objects:
-            raise AlreadyExists(f"{self._url}: object {key} is there already")
+            raise AlreadyExists(f"{self._url}: object {key} already exists")
         return self._put(key, bytes(data))
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:

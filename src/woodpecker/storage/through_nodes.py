@@ -108,8 +108,8 @@ class ThroughNodes:
 
     def _refuse(self, verb: str) -> NoReturn:
         raise InvalidRequest(
-            f"{self._url}: nothing can be {verb} by this client, which has no rights on the store and "
-            "reads it through LogStore nodes: give it credentials, or use a client that has them"
+            f"{self._url}: nothing can be {verb} by this client, which has no access to the store and reads it "
+            "through LogStore nodes: give it credentials, or use a client that has them"
         )
 
 

@@ -59,7 +59,9 @@ class Standalone:
         ``woodpecker.streaming.connect``.
         """
         if self._network is None:
-            raise Closed("this service does not run: start it by `with` (`async with` for asyncio)")
+            raise Closed(
+                "this service is not running: start it using `with` (`async with` for asyncio)"
+            )
         return StreamingClient(
             self._network.dialer(name or "client"),
             [NAME],

@@ -140,7 +140,7 @@ class ProvenDialer:
         except Refused as error:
             return error
         except WoodpeckerError as error:
-            text = f"whether {address} has our store cannot be seen now: {error}"
+            text = f"cannot check whether {address} uses the same store: {error}"
             return Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         text = (
             f"the process at {address} has another store, of which this one may be a copy: "
@@ -246,5 +246,5 @@ class _Stream(Generic[Out, In]):
 
 
 def _ended(address: str) -> Refused:
-    text = f"{address} is not asked any more: this process ends"
+    text = f"{address} was not contacted: this process is stopping"
     return Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))

@@ -350,7 +350,7 @@ def test_an_export_replaces_only_exports_of_the_same_log(cli: Cli, tmp_path: Pat
     assert notes.read_text() == "mine"
     cli.ok("export", "x", str(notes), "--force")
     assert cli.json("import", "z", str(notes))["next_seq"] == 2
-    assert "no regular file" in cli.fails(3, "export", "x", str(tmp_path), "--force")
+    assert "not a regular file" in cli.fails(3, "export", "x", str(tmp_path), "--force")
 
 
 def test_delete(cli: Cli, tmp_path: Path) -> None:
@@ -443,7 +443,7 @@ def test_a_directory_that_may_not_be_written(open_directory: Path) -> None:
         ("s3://bucket?regoin=x", "did you mean 'region'"),
         ("s3://key:secret@bucket", "credentials as options"),
         ("file://host/dir", "use file:///absolute/directory"),
-        ("wp://h", "is no node"),
+        ("wp://h", "is not a node address"),
         ("memory://a/b", "memory://name"),
     ],
 )

@@ -53,7 +53,7 @@ def test_without_a_zone_it_is_local_time_and_said(
     berlin: None, capsys: pytest.CaptureFixture[str], text: str, moment: str
 ) -> None:
     assert moment_of(text) == datetime.fromisoformat(moment)
-    assert "is taken for local time: 2026" in capsys.readouterr().err
+    assert "is read as local time: 2026" in capsys.readouterr().err
 
 
 def test_with_a_zone_nothing_is_said(capsys: pytest.CaptureFixture[str]) -> None:

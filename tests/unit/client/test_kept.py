@@ -77,5 +77,5 @@ async def test_what_the_newest_manifest_names_and_is_not_there_is_damage() -> No
     assert first.sealed is not None
     await log.trim(4)
     await world.env().places.objects("").delete([first.sealed.key])
-    with pytest.raises(Corrupt, match="is not there"):
+    with pytest.raises(Corrupt, match="is missing"):
         await retention_jobs.drop_trimmed(world.env(), NAME)

@@ -40,7 +40,7 @@ async def test_an_object_never_changes():
         objects = (await client.create_log("orders")).objects
         await objects.put("checkpoint", b"mine")
         await objects.put("checkpoint", bytearray(b"mine"))  # again, after a lost answer
-        with pytest.raises(wp.AlreadyExists, match="other bytes"):
+        with pytest.raises(wp.AlreadyExists, match="different contents"):
             await objects.put("checkpoint", b"of a paused holder")
         assert bytes(await objects.get("checkpoint")) == b"mine"
 

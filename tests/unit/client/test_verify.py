@@ -103,7 +103,7 @@ async def test_a_missing_object_is_damage(monkeypatch: pytest.MonkeyPatch) -> No
         key = next(k for k in world.bucket.objects if isinstance(keys.parse_object(k), what))
         other = world.copy()
         del other.bucket.objects[key]
-        with pytest.raises(Corrupt, match="not there"):
+        with pytest.raises(Corrupt, match="is missing"):
             await verify_log(other.env(), NAME, log_id)
 
 

@@ -79,8 +79,8 @@ async def test_two_of_two_and_a_refusal_that_names_who_is_missing_and_why() -> N
         with pytest.raises(Unavailable) as refused:
             await watch(cell, directory, DEAD_AFTER_MS)
         text = str(refused.value)
-        assert text.startswith("log 'orders': no 2 LogStore nodes can be used, only n4")
-        for reason in ("n1 was stopped", "n2 has been silent for 8 s", "n3 is drained"):
+        assert text.startswith("log 'orders': fewer than 2 LogStore nodes can be used, only n4")
+        for reason in ("n1 was stopped", "n2 has sent no heartbeat for 8 s", "n3 is drained"):
             assert reason in text
 
 
@@ -100,7 +100,7 @@ async def test_hard_affinity_is_told_in_the_refusal() -> None:
     async with a_cell() as cell:
         for node in ("n1", "n2", "n3"):
             await cell.node(node, zone="z")
-        with pytest.raises(Unavailable, match="affinity hard: no 2 nodes fit, of n1"):
+        with pytest.raises(Unavailable, match="affinity hard: fewer than 2 nodes fit, of n1"):
             await cell.directory().choose(HARD)
 
 

@@ -52,7 +52,7 @@ async def let_in(server, access=None) -> None:
 @pytest.mark.parametrize(
     ("node_has", "client_has", "text"),
     [
-        (SECRET, OTHER, "not the one of this cluster"),
+        (SECRET, OTHER, "does not match this cluster"),
         (SECRET, None, "asks for the shared secret"),
         (None, SECRET, "asks for no secret although"),
     ],
@@ -88,7 +88,7 @@ async def test_an_impostor_cannot_send_back_what_it_was_sent():
         (Challenge(versions=(2, 3), auth="none", nonce=NONCE), "versions 2 to 3.*upgrade"),
         (Challenge(versions=(1, 1), auth="none", nonce=b"short"), "nonce of 5 bytes"),
         (Challenge(versions=(1, 1), auth="kerberos", nonce=NONCE), "unknown kind .'kerberos'"),
-        (Tell(name="x"), "no LogStore node: .*Tell in the hello"),
+        (Tell(name="x"), "not a LogStore node: .*Tell in the hello"),
         (RefusedReply(code="invalid_request", text="not you"), "refuses this client: not you"),
     ],
 )
@@ -122,7 +122,7 @@ async def test_a_server_that_is_no_node(said):
         await raw.frame()
 
     async with raw_node(other) as address, client() as transport:
-        with pytest.raises(InvalidRequest, match=f"{address} is no LogStore node"):
+        with pytest.raises(InvalidRequest, match=f"{address} is not a LogStore node"):
             await transport.connect(address, timeout_ms=LONG_MS)
 
 
@@ -172,7 +172,7 @@ async def test_a_stranger_cannot_send_a_payload():
     [
         (Hello(version=2, client="", nonce=NONCE), "version 2 is not spoken here"),
         (Hello(version=1, client="", nonce=b""), "nonce of 0 bytes"),
-        (Hello(version=1, client="", nonce=NONCE), "not the one of this cluster"),
+        (Hello(version=1, client="", nonce=NONCE), "does not match this cluster"),
     ],
 )
 async def test_a_stranger_is_told_why_it_is_refused(said, text):
@@ -230,7 +230,7 @@ async def test_a_full_node_says_so():
     async with served(max_connections=1) as server:
         async with client() as transport, client() as late:
             await transport.connect(server.address, timeout_ms=LONG_MS)
-            with pytest.raises(Unavailable, match="has 1 connections, and takes no more"):
+            with pytest.raises(Unavailable, match="has 1 connections, which is its limit"):
                 await late.connect(server.address, timeout_ms=LONG_MS)
         while server.connections:
             await asyncio.sleep(0)
@@ -272,7 +272,7 @@ async def test_garbage_from_a_node_breaks_the_link():
 
     async with raw_node(mad) as address, client() as transport:
         link = await transport.connect(address, timeout_ms=LONG_MS)
-        with pytest.raises(Unavailable, match=r"n1.+no frame.+wrong magic"):
+        with pytest.raises(Unavailable, match=r"n1.+invalid frame.+wrong magic"):
             await link.send(Tell(name="x"), timeout_ms=LONG_MS)
         assert not link.is_open
 
@@ -375,7 +375,7 @@ class TestTls:
             tls_key=foreign.client_key_file,
         )
         async with served(access=node_access) as server, client(access) as transport:
-            with pytest.raises(InvalidRequest, match="does not take the certificate in"):
+            with pytest.raises(InvalidRequest, match="does not accept the certificate in"):
                 await transport.connect(server.address, timeout_ms=LONG_MS)
         assert "refused a client at 127.0.0.1: TLS: " in caplog.text
 
@@ -437,7 +437,7 @@ async def test_secret_and_certificates_change_while_links_are_made(tmp_path):
         for place in places:
             (place / "secret.old").unlink()
             await settle()
-        with pytest.raises(InvalidRequest, match="not the one of this cluster"):
+        with pytest.raises(InvalidRequest, match="does not match this cluster"):
             await let_in(server, Access(secret=b"old", tls_ca=trusted))
         await let_in(server, Access(secret=b"new", tls_ca=later.ca_file))
 

@@ -70,7 +70,7 @@ async def test_a_node_that_falls_silent_is_given_up():
         link = await transport.connect(address, timeout_ms=LONG_MS)
         future = link.send(Tell(name="x"), timeout_ms=LONG_MS)
         await link.wait_closed()
-        with pytest.raises(Unavailable, match=r"n1.+nothing was heard of it for 40 ms"):
+        with pytest.raises(Unavailable, match=r"n1.+it has not responded for 40 ms"):
             await future
 
 

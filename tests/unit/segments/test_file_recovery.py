@@ -295,7 +295,7 @@ async def test_a_disk_on_another_machine(store, directory, has_metadata_beside):
     if has_metadata_beside:
         found = await here.recover(ref, token=TAKER)
     else:
-        with pytest.raises(Unavailable, match=r"its writer may still live.*log recover"):
+        with pytest.raises(Unavailable, match=r"its writer may still be running.*log recover"):
             await here.recover(ref, token=TAKER)
         found = await here.salvage(ref, token=TAKER)
     assert found.end is not None

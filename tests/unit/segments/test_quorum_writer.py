@@ -536,7 +536,9 @@ async def test_without_a_quorum_the_writer_ends_after_the_time_out():
         for number in (1, 2):
             cluster.node(number).crash()
         began = asyncio.get_running_loop().time()
-        with pytest.raises(OutcomeUnknown, match=r"no 2 members had a block within 3000 ms.*n1"):
+        with pytest.raises(
+            OutcomeUnknown, match=r"fewer than 2 replicas stored a block within 3000 ms.*n1"
+        ):
             await segment.append(b"a")
         assert 2.9 < asyncio.get_running_loop().time() - began < 3.5
         with pytest.raises(NotWritten, match="nothing later was sent"):
@@ -559,7 +561,7 @@ async def test_a_segment_that_lost_its_quorum_for_good_asks_to_be_closed_by_othe
             cluster.node(number).start()
         await asyncio.sleep(5)
         assert segment.writer.wants_roll and segment.writer.slots == 1 and not waiting.done()
-        with pytest.raises(OutcomeUnknown, match="no 2 members had a block within"):
+        with pytest.raises(OutcomeUnknown, match="fewer than 2 replicas stored a block within"):
             await asyncio.wait_for(waiting, 30)
         await segment.writer.abandon()
 

@@ -166,7 +166,7 @@ async def test_a_block_of_another_place_is_corrupt() -> None:
 
     assert await case.numbers(1) == [0, 1, 2]
     case.store.change = swap
-    with pytest.raises(Corrupt, match="another place"):
+    with pytest.raises(Corrupt, match="belongs to a different"):
         await case.numbers(1)
 
 

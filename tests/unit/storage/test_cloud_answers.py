@@ -53,7 +53,7 @@ async def delete(store):
 @pytest.mark.parametrize(
     ("scheme", "work", "answer", "expected", "text"),
     [
-        ("az", create, refusal(409, "BlobAlreadyExists"), AlreadyExists, "there already"),
+        ("az", create, refusal(409, "BlobAlreadyExists"), AlreadyExists, "already exists"),
         ("az", create, refusal(409, "ContainerBeingDeleted"), Unavailable, "being deleted"),
         ("az", replace, refusal(412, "ConditionNotMet"), Conflict, "not at version"),
         ("az", replace, refusal(412, "LeaseIdMissing"), Unavailable, "holds a lease"),

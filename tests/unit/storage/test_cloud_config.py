@@ -127,9 +127,9 @@ def test_kms_key_and_secrets_by_option():
 @pytest.mark.parametrize(
     ("url", "text"),
     [
-        ("s3://b?storage_class=GLACIER", "before it is restored"),
-        ("s3://b?storage_class=DEEP_ARCHIVE", "before it is restored"),
-        ("az://b?account=a&account_key=YWJj&storage_class=archive", "before it is restored"),
+        ("s3://b?storage_class=GLACIER", "must be restored"),
+        ("s3://b?storage_class=DEEP_ARCHIVE", "must be restored"),
+        ("az://b?account=a&account_key=YWJj&storage_class=archive", "must be restored"),
         ("s3://b--use1-az4--x-s3?kms_key_id=arn", "as the bucket's default"),
     ],
 )

@@ -49,7 +49,7 @@ def test_keys_of_two_places_are_never_mixed() -> None:
         ("cos://b?region=r", {}, "set COS_SECRET_ID and COS_SECRET_KEY"),
         ("oss://b", OSS, "no region: add .region=... or set OSS_REGION"),
         ("oss://b?region=r", {"OSS_ACCESS_KEY_ID": "id"}, "without its secret"),
-        ("oss://b?region=r&storage_class=ColdArchive", OSS, "before it is restored"),
+        ("oss://b?region=r&storage_class=ColdArchive", OSS, "must be restored"),
     ],
 )
 def test_what_is_missing_is_named_before_anything_is_sent(url, env, text) -> None:

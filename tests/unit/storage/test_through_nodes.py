@@ -78,7 +78,7 @@ async def test_empty_and_absent_objects(store: ThroughNodes) -> None:
 
 
 async def test_nothing_can_be_changed(store: ThroughNodes) -> None:
-    with pytest.raises(InvalidRequest, match="no rights on the store"):
+    with pytest.raises(InvalidRequest, match="no access to the store"):
         await store.create("x", b"")
     with pytest.raises(InvalidRequest, match="nothing can be written"):
         await store.replace("x", b"", etag="1")

@@ -35,9 +35,9 @@ def check_sqlite_place(path: Path, file_system: str) -> None:
     """Refuse to write SQLite metadata that other machines may share. Raises: InvalidRequest."""
     if file_system in SHARED_FILE_SYSTEMS and (path / SQLITE_FILE).exists():
         raise InvalidRequest(
-            f"the store at {path} was made on a local disk, and now lies on a file system ({file_system}) that "
-            "other machines may share, where its metadata.sqlite can be damaged: copy the directory to a local "
-            "disk, or read it with read_only=True"
+            f"the store at {path} was made on a local disk, and is now on a file system ({file_system}) that other "
+            "machines may share, where its metadata.sqlite can be damaged: copy the directory to a local disk, or "
+            "read it with read_only=True"
         )
 
 
@@ -62,8 +62,8 @@ def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
         )
     if not is_store and not may_create:
         raise NotFound(
-            f"there is no Woodpecker store at {path}: name yours (--store, WOODPECKER_STORE); "
-            "the first log that is created makes one, and so does `woodpecker up`"
+            f"there is no Woodpecker store at {path}: select your store with --store or WOODPECKER_STORE, or create "
+            "one by running `woodpecker up` or creating a log"
         )
     if exists and not read_only and not os.access(path, os.W_OK | os.X_OK):
         raise InvalidRequest(

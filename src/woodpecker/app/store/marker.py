@@ -44,8 +44,8 @@ async def check_store(
         _refuse_strangers(objects, metadata, in_objects, in_metadata)
         if not may_create:
             raise NotFound(
-                f"there is no Woodpecker store at {objects.url}: name yours (--store, WOODPECKER_STORE); "
-                "the first log that is created makes one, and so does `woodpecker up`"
+                f"there is no Woodpecker store at {objects.url}: select your store with --store or WOODPECKER_STORE, "
+                "or create one by running `woodpecker up` or creating a log"
             )
         await _refuse_occupied(objects)
         if in_metadata is None:
@@ -64,8 +64,8 @@ async def check_metadata(metadata: MetadataStore, store_id: str) -> None:
     found = await _in_metadata(metadata)
     if found != store_id:
         raise InvalidRequest(
-            f"the metadata at {metadata.url} is of store {found}, but the nodes that were asked serve "
-            f"store {store_id}: use the metadata= that they use"
+            f"the metadata at {metadata.url} belongs to store {found}, but the nodes that were asked serve store "
+            f"{store_id}: use the metadata= that they use"
         )
 
 
@@ -79,12 +79,12 @@ def _refuse_strangers(
         return
     if in_metadata is None:
         raise InvalidRequest(
-            f"{objects.url} belongs to a store whose metadata is not at {metadata.url}: "
-            "pass the metadata= that the store was made with, or put back what was lost there"
+            f"{objects.url} belongs to a store whose metadata is not at {metadata.url}: pass the metadata= that the "
+            "store was made with, or restore the lost metadata"
         )
     raise InvalidRequest(
-        f"two stores with one root: {objects.url} is store {in_objects}, but the metadata at "
-        f"{metadata.url} is of store {in_metadata}; give each store a root of its own"
+        f"two stores with one root: {objects.url} is store {in_objects}, but the metadata at {metadata.url} belongs "
+        f"to store {in_metadata}; give each store a root of its own"
     )
 
 
@@ -127,8 +127,8 @@ async def _refuse_other_root(objects: ObjectStore, metadata: MetadataStore) -> N
     """Refuse to pair metadata that lists logs with an empty root, which would lose their data."""
     if await metadata.list(keys.LOGS, limit=1) and await store_at(objects) is None:
         raise InvalidRequest(
-            f"the metadata at {metadata.url} is of a store whose objects are not at {objects.url}: "
-            "use the URL that the store was made with"
+            f"the metadata at {metadata.url} belongs to a store whose objects are not at {objects.url}: use the URL "
+            "that the store was made with"
         )
 
 

@@ -88,9 +88,9 @@ class Claims:
         if missing is None:
             return False
         raise InvalidRequest(
-            f"{objects.url} does not hold what log {missing!r} keeps there: another server, an empty disk or a "
-            "new bucket is at that address. Check endpoint and mounts; if nothing was ever written there, "
-            f"`woodpecker log alter {missing} --storage URL` says that the place is right"
+            f"{objects.url} does not hold what log {missing!r} keeps there: another server, an empty disk or a new "
+            "bucket is at that address. Check endpoint and mounts; if nothing was ever written there, `woodpecker "
+            f"log alter {missing} --storage URL` confirms that the location is correct"
         )
 
     async def _listed(self, storage: str) -> AsyncIterator[tuple[Manifest, Segment]]:

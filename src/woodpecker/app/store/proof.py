@@ -18,7 +18,7 @@ from woodpecker.runtime.runtime import Runtime
 PROOF_TIMEOUT_MS = 10_000
 BEAT_TIMEOUT_MS = 6_000.0  # Nodes that cannot give proofs write a heartbeat every second or two.
 
-HOW_TO_DETACH = "`woodpecker backup` of the original and `restore` make a store of its own"
+HOW_TO_DETACH = "to get an independent store, run `woodpecker backup` on the original and then `woodpecker restore`"
 
 
 class ProvenTransport:

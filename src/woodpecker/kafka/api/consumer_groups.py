@@ -46,7 +46,7 @@ NEEDS_UPGRADE = (
 )
 # Clients treat these errors as fatal, so the operator finds them in the log too.
 _EXPLANATIONS = {
-    Error.GROUP_MAX_SIZE_REACHED: f"a group may have {MEMBERS_MAX} members",
+    Error.GROUP_MAX_SIZE_REACHED: f"a group may have at most {MEMBERS_MAX} members",
     Error.UNRELEASED_INSTANCE_ID: "a running member has the same group.instance.id: stop it, "
     "or wait until its session has ended",
     Error.GROUP_ID_NOT_FOUND: "the group has members with group.protocol=classic: stop them all "
@@ -147,12 +147,17 @@ def _problem(context: RequestContext, request: ConsumerHeartbeatRequest) -> str:
         "the member id is empty": not request.member_id and not is_joining,
         "the instance id is empty": request.instance_id == "",
         f"{request.member_epoch} is not a member epoch": request.member_epoch < AWAY,
-        "a member joins with a rebalance timeout": is_joining and request.rebalance_timeout_ms < 0,
-        "a member joins with a subscription": is_joining and names is None and pattern is None,
-        "a member joins without partitions": is_joining and bool(request.topic_partitions),
-        f"a member may name {SUBSCRIBED_MAX_COUNT} topics": len(names or ()) > SUBSCRIBED_MAX_COUNT,
-        f"a member's ids may take {IDS_MAX_BYTES} bytes together": ids_bytes > IDS_MAX_BYTES,
-        f"a pattern may take {PATTERN_MAX_BYTES} bytes": len((pattern or "").encode())
+        "a joining member must send a rebalance timeout": is_joining
+        and request.rebalance_timeout_ms < 0,
+        "a joining member must send a subscription": is_joining
+        and names is None
+        and pattern is None,
+        "a joining member must not own partitions": is_joining and bool(request.topic_partitions),
+        f"a member may subscribe to at most {SUBSCRIBED_MAX_COUNT} topics": len(names or ())
+        > SUBSCRIBED_MAX_COUNT,
+        f"a member's ids may take at most {IDS_MAX_BYTES} bytes together": ids_bytes
+        > IDS_MAX_BYTES,
+        f"a pattern may take at most {PATTERN_MAX_BYTES} bytes": len((pattern or "").encode())
         > PATTERN_MAX_BYTES,
     }
     return next((text for text, is_true in problems.items() if is_true), "")

@@ -52,7 +52,7 @@ async def authenticate(
 ) -> SaslAuthenticateResponse | Last:
     """Handle the next message of a login. A wrong one closes the connection."""
     if not context.session.mechanism:
-        text = "a login begins with its mechanism"
+        text = "a login must begin with a SASL handshake that selects the mechanism"
         return Last(
             SaslAuthenticateResponse(error_code=Error.ILLEGAL_SASL_STATE, error_message=text)
         )

@@ -266,7 +266,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
             raise HangUp("it writes to too many partitions that are not served here") from None
         raise
     if comes_after(head.sequence, first):
-        text = f"sequence {first} was refused for the moment and comes first"
+        text = f"sequence {first} was refused temporarily and must be sent again first"
         raise Refused(Error.LEADER_NOT_AVAILABLE, text)
     early.pop(key, None)
     return partition

@@ -114,7 +114,9 @@ async def _begin(context: RequestContext, request: Request) -> Queues:
             session.wanted.pop((topic.topic_id, index), None)
     if len(session.wanted) > PARTITIONS_MAX:
         session.close()
-        raise Refused(Error.INVALID_REQUEST, f"a session may have {PARTITIONS_MAX} partitions")
+        raise Refused(
+            Error.INVALID_REQUEST, f"a session may have at most {PARTITIONS_MAX} partitions"
+        )
     return queues
 
 

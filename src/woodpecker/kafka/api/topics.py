@@ -182,7 +182,7 @@ async def create_topics(
             return NewTopicResponse(name=topic.name)
         if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
             # The answer is the same whether or not a hidden topic has this name.
-            text = f"this user may not create {topic.name!r}: that takes the permission manage"
+            text = f"this user may not create {topic.name!r}: that needs the manage permission"
             refused = Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
         context.warn(topic.name, refused.reason, refused.message)
         return NewTopicResponse(
@@ -291,7 +291,7 @@ async def create_partitions(
 async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | None) -> None:
     count = len((await managed_topic(context, topic.name)).partitions)
     if topic.count <= count:
-        text = f"topic {topic.name} has {count} partitions; it can only get more"
+        text = f"topic {topic.name} has {count} partitions; the number can only be increased"
         raise Refused(Error.INVALID_PARTITIONS, text)
     if dry_run is not None:
         await dry_run.admit(topic.name, topic.count)

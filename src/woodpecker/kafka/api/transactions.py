@@ -111,7 +111,7 @@ async def init_producer_id(
         if (who.producer < 0) != (who.epoch < 0):
             raise Refused(Error.INVALID_REQUEST, "give both a producer id and an epoch, or neither")
         if not 0 < timeout_ms <= TIMEOUT_MAX_MS:
-            text = f"transaction.timeout.ms is {timeout_ms}; allowed are 1 to {TIMEOUT_MAX_MS}"
+            text = f"transaction.timeout.ms is {timeout_ms}; the allowed range is 1 to {TIMEOUT_MAX_MS}"
             raise Refused(Error.INVALID_TRANSACTION_TIMEOUT, text)
         producer, epoch = await transactions.init_producer(who, timeout_ms)
     except Refused as refused:

@@ -36,7 +36,9 @@ async def count_older(leader: PchannelLeader) -> None:
         try:
             if leader.earliest >= fold.counted_from or await leader.index.knows_older():
                 return
-            _log.info("%s: the messages below seq %d get offsets", leader.name, fold.counted_from)
+            _log.info(
+                "%s: assigning offsets to the messages below seq %d", leader.name, fold.counted_from
+            )
             part = await _read(leader, await leader.log.earliest())
             await leader.index.put(part, earliest=leader.earliest, token=runtime.token())
         except WoodpeckerError as error:  # the store is unreachable, or the range was trimmed

@@ -210,7 +210,7 @@ class BatchFetcher:
         visibility = self._leader.isolation.visibility(meta)
         assert visibility is not Visibility.OPEN
         if visibility is Visibility.PASSED:
-            raise OutOfRange(f"the batch at seq {meta.seq} has left the log")
+            raise OutOfRange(f"the batch at seq {meta.seq} is no longer in the log")
         return visibility is Visibility.ABORTED
 
 

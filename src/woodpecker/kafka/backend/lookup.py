@@ -198,7 +198,7 @@ class LedPartitions:
             await leader.follow_level()
         if not _is_there(leader, known.vcid):
             await leader.prove()
-            text = f"channel {known.vcid} is not served here now: ask again"
+            text = f"channel {known.vcid} is not served here now: try again"
             raise refusals.Refused(Refusal(kind=refusals.ErrorCode.LATER, message=text))
         led = self._led.get(known.pchannel)
         if led is None or led.leader is not leader:

@@ -87,7 +87,7 @@ class OffsetLocator:
         """
         place = await self._leader.index.place_of_offset(self._vcid, offset)
         if offset < self._leader.sequencer.fold.archives.of(self._vcid).end_offset:
-            raise OutOfRange(f"offset {offset} has left the log")
+            raise OutOfRange(f"offset {offset} is no longer in the log")
         return self._kept(place)
 
     async def of_time(self, time_ms: int) -> Place:
@@ -153,5 +153,5 @@ def _not_counted(wanted: int, first: int) -> int:
     """Return ``first``, below which no offsets exist yet. Raise Refused if ``wanted`` is lower."""
     if wanted >= first:
         return first
-    text = "the messages from before feature level 2 are being counted: ask again"
+    text = "the messages from before feature level 2 are being counted: try again"
     raise Refused(Refusal(kind=ErrorCode.LATER, message=text))

@@ -106,7 +106,9 @@ class QueueWorker:
         if self.ended is not None:
             raise self.ended
         if not self._worker.holds(merged(chain.from_iterable(dispositions.values()))):
-            text = "some of these messages are not locked for this member, or no longer"
+            text = (
+                "some of these messages are not locked for this member, or their locks have expired"
+            )
             raise Refused(Error.INVALID_RECORD_STATE, text)
         try:
             for disposition, ranges in dispositions.items():

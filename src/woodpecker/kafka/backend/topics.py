@@ -220,7 +220,7 @@ class ChannelTopics:
             if all(partition.leader for partition in topic.partitions):
                 return topic
             if runtime.monotonic_ms() >= until_ms:
-                text = f"topic {head.name!r} is there, but not all of its partitions are served yet"
+                text = f"topic {head.name!r} exists, but not all of its partitions are served yet"
                 raise Refused(Error.LEADER_NOT_AVAILABLE, text)
             await runtime.sleep_ms(LOOK_MS)
 

@@ -27,7 +27,7 @@ class OversizedRequest:
 
     def __init__(self, size: int, max_bytes: int) -> None:
         self._left = size
-        self._problem = f"a request of {size} bytes; at most {max_bytes} are taken"
+        self._problem = f"a request of {size} bytes; at most {max_bytes} are allowed"
         self._kept = bytearray()
         self._steps = self._walk()
         self._wanted, self._keeps = next(self._steps)

@@ -95,7 +95,7 @@ class BufferDirectory:
             is_same_machine or self._has_metadata_beside or is_given_up
         ):
             raise Unavailable(
-                f"{path} was written on host {place.host}, where its writer may still live; this is host "
+                f"{path} was written on host {place.host}, where its writer may still be running; this is host "
                 f"{here.host}. If that machine is off and this is its disk, `woodpecker log recover NAME "
                 "--accept-loss` takes the log over with all that is in the file"
             )
@@ -128,7 +128,9 @@ class BufferDirectory:
             return path.read_text().strip()
         except FileNotFoundError:
             if self._read_only:
-                raise NotFound(f"{self.path} is no buffer directory: {name} is missing") from None
+                raise NotFound(
+                    f"{self.path} is not a buffer directory: {name} is missing"
+                ) from None
         fresh = self.path / f"{name}.{self._runtime.token()}"
         fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
         fit_in(fd, self.path)

@@ -344,8 +344,8 @@ class FileWriter:
         if step is Step.FENCED:
             return lambda: Fenced(f"{path}: another writer took the log over", outcome="unknown")
         return lambda: OutcomeUnknown(
-            f"the disk failed, and this writer ends: {error}; "
-            "check the disk, open a new writer, then ask writer.resolve()"
+            f"the disk failed, and this writer ends: {error}; check the disk, open a new writer, then call "
+            "writer.resolve()"
         )
 
     def _fail(self, why: Callable[[], WoodpeckerError]) -> None:
@@ -373,8 +373,8 @@ class FileWriter:
 
     def _too_late(self) -> WoodpeckerError:
         return OutcomeUnknown(
-            f"{self._appender.file.path}: a write was not durable within {self._timeout_ms} ms, and this "
-            "writer ends; check the disk, open a new writer, then ask writer.resolve()"
+            f"{self._appender.file.path}: a write was not durable within {self._timeout_ms} ms, and this writer ends; "
+            "check the disk, open a new writer, then call writer.resolve()"
         )
 
     async def finish(self, end: End) -> None:

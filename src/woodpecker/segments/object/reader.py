@@ -85,7 +85,7 @@ class ObjectSource(ReadsAhead):
             data, info = await self._objects.get(key)
         except NotFound as error:
             raise Corrupt(
-                f"{where}: the end mark is missing: a writer that wakes up could go on here",
+                f"{where}: the end mark is missing: a paused writer could resume and write here",
                 where=where,
             ) from error
         if endmark.is_mark_size(info.size):
@@ -249,7 +249,9 @@ class ObjectSource(ReadsAhead):
             segment.epoch,
             number,
         ):
-            raise Corrupt(f"{where}: a block of another place lies here", where=where)
+            raise Corrupt(
+                f"{where}: this block belongs to a different log, segment or position", where=where
+            )
         return block
 
     def _key(self, number: int) -> str:

@@ -288,5 +288,7 @@ def _checked(header: BlockHeader, ref: SegmentRef, number: int, where: str) -> B
     """Raises: Corrupt: this block belongs elsewhere."""
     found = (header.log_id, header.segment_id, header.epoch, header.number)
     if found != (ref.log_id, ref.segment.id, ref.segment.epoch, number):
-        raise Corrupt(f"{where}: a block of another place lies here", where=where)
+        raise Corrupt(
+            f"{where}: this block belongs to a different log, segment or position", where=where
+        )
     return header

@@ -178,7 +178,7 @@ class ObjectSegmentWriter:
     def _fenced(self, number: int, proven: int | None) -> Fenced:
         outcome = "not_written" if proven is not None and number >= proven else "unknown"
         return Fenced(
-            f"{self._where()}: another writer took the log over; open a new writer to go on",
+            f"{self._where()}: another writer took the log over; open a new writer to continue",
             outcome=outcome,  # type: ignore[arg-type]
         )
 
@@ -287,7 +287,9 @@ class ObjectSegmentWriter:
         if self._last_trouble:
             what += f"; last trouble: {self._last_trouble}"
         self._end(self._pipeline.acked, NotWritten(f"{what}; nothing later was sent"))
-        error = OutcomeUnknown(f"{what}; ask writer.resolve() what became of the entries")
+        error = OutcomeUnknown(
+            f"{what}; call writer.resolve() to find out whether the entries were written"
+        )
         self._fail_from(0, lambda _number: error)
 
     def _end(self, limit: int, error: WoodpeckerError) -> None:

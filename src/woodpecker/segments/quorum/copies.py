@@ -105,7 +105,7 @@ class Copies:
         message = answer.message
         where = f"{self} on {self.peers[index]}"
         if not isinstance(message, Blocks) or sum(message.sizes) != len(answer.payload):
-            raise Corrupt(f"{where}: an answer that makes no sense: {message}", where=where)
+            raise Corrupt(f"{where}: an invalid response: {message}", where=where)
         blocks: list[Block] = []
         view, offset = memoryview(answer.payload), 0
         for size in message.sizes:

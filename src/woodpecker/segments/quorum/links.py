@@ -33,7 +33,7 @@ AWAY_MS = 2_000.0  # a member that cannot be reached for so long is to be replac
 DOUBT_MS = 30_000.0  # so long after a request without answer others are asked first
 PROBE_MS = 600_000.0  # a node that went away is looked for so long though nobody needs it any more
 PRESSED_MS = 2_000.0  # so long it is believed that a node refuses blocks
-RETIRED = "it has lost records, and takes no more blocks as what it was"
+RETIRED = "it has lost records, and accepts no more blocks under its old incarnation"
 HARD = 2  # pressure: it refuses blocks
 
 _BY_CODE = {error.code: error for error in ALL_ERRORS}

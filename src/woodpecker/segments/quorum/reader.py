@@ -174,8 +174,8 @@ class QuorumSource:
             else:
                 if found is not None:
                     return found
-                failures.append(f"{self._copies.peers[index]} has not all of it")
-        raise Unavailable(f"{self._copies}: no member could look: {'; '.join(failures)}")
+                failures.append(f"{self._copies.peers[index]} has only part of it")
+        raise Unavailable(f"{self._copies}: no replica could be read: {'; '.join(failures)}")
 
     async def check_rest(self) -> None:
         """Nothing lies beside the blocks that a reader could see."""
@@ -312,7 +312,7 @@ class QuorumSource:
         if self._end is None and len(failed) < len(self._copies.peers):
             return _Shown([], NO_BLOCK)
         if lacking == len(self._copies.peers):
-            raise NotFound(f"{self._copies}: no member has it any more")
+            raise NotFound(f"{self._copies}: no replica has it any more")
         raise Unavailable(f"{self._copies}: {'; '.join(failed) or 'its members lack blocks'}")
 
     def _take(self, block: Block) -> None:

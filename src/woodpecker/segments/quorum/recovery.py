@@ -76,8 +76,8 @@ class Recovery:
             except _HolderGone as error:
                 if backoff.is_overdue():
                     raise Unavailable(
-                        f"{self._copies}: the nodes that hold its last block fail again and again: "
-                        f"{error}; open the log again once its nodes are steady"
+                        f"{self._copies}: the nodes that hold its last block keep failing: {error}; open the log "
+                        "again once its nodes are stable"
                     ) from error
                 await backoff.pause()
 
@@ -185,11 +185,11 @@ class Recovery:
         needed = f"{fence_cover(members, ensemble.acks)} must"
         last = max((_number(vote.tip) for vote in votes), default=NO_BLOCK)
         if any(vote.lac > last for vote in votes):
-            needed = "but a block was acknowledged that they do not have: all must"
+            needed = "but a block was acknowledged that they do not have, so all must answer"
         return Unavailable(
-            f"{self._copies} cannot be taken over: {len(ballot.votes)} of its {members} members "
-            f"answered{doubt}, {needed}. Missing: {missing}. Start these nodes and try again; if what "
-            "they held is lost for good, 'woodpecker log recover NAME --accept-loss' goes on without it"
+            f"{self._copies} cannot be taken over: {len(ballot.votes)} of its {members} members answered{doubt}, "
+            f"{needed}. Missing: {missing}. Start these nodes and try again; if what they held is lost for good, "
+            "'woodpecker log recover NAME --accept-loss' continues without it"
         )
 
     # --- making safe ---

@@ -175,8 +175,8 @@ class QuorumSegmentWriter:
         if usable < self.ensemble.acks:
             nodes = ", ".join(pipe.peer.member.node for pipe in full)
             raise Overloaded(
-                f"{self._where()}: the disks of {nodes} are full, so that no {self.ensemble.acks} "
-                "members can take a block; append again once older segments are sealed, or add nodes"
+                f"{self._where()}: the disks of {nodes} are full, so fewer than {self.ensemble.acks} replicas can "
+                "accept a block; append again once older segments are sealed, or add nodes"
             )
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
@@ -261,7 +261,7 @@ class QuorumSegmentWriter:
         self._wake()
 
     def _fail(self, effect: rules.Fail) -> None:
-        fenced = f"{self._where()}: another writer took the log over; open a new writer to go on"
+        fenced = f"{self._where()}: another writer took the log over; open a new writer to continue"
         why = f"{self._where()}: {self._why}"
         if self._ended is None:
             self._ended = (
@@ -272,7 +272,9 @@ class QuorumSegmentWriter:
         for number in range(effect.first, self.pipeline.sent + 1):
             error: WoodpeckerError
             if not effect.fenced:
-                error = OutcomeUnknown(f"{why}; ask writer.resolve() what became of the entries")
+                error = OutcomeUnknown(
+                    f"{why}; call writer.resolve() to find out whether the entries were written"
+                )
             elif effect.not_written_from is not None and number >= effect.not_written_from:
                 error = Fenced(fenced, outcome="not_written")
             else:
@@ -346,7 +348,7 @@ class QuorumSegmentWriter:
     def lose(self, pipe: Pipe, *, has_forgotten: bool) -> None:
         if pipe.index in self.pipeline.lost:
             return
-        self._why = f"too few members are left ({pipe.peer.why})"
+        self._why = f"too few replicas are left ({pipe.peer.why})"
         self._advance(rules.Lost(member=pipe.index, has_forgotten=has_forgotten))
         self._part_from(pipe)
 
@@ -414,7 +416,7 @@ class QuorumSegmentWriter:
         if oldest is not None and now_ms - oldest.since_ms >= self._timeout_ms:
             missing = "; ".join(pipe.peer.why for pipe in self._pipes if not pipe.is_up)
             self.end(
-                f"no {self.ensemble.acks} members had a block within {self._timeout_ms} ms"
+                f"fewer than {self.ensemble.acks} replicas stored a block within {self._timeout_ms} ms"
                 + (f"; {missing}" if missing else "")
             )
         elif any(self._is_late(pipe, now_ms) for pipe in self._pipes):

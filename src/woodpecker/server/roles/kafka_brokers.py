@@ -140,7 +140,7 @@ class BrokerList:
             except WoodpeckerError as error:
                 self._looked_ms = self._env.runtime.monotonic_ms() + RETRY_MS
                 _log.warning(
-                    "the list of members cannot be read, Kafka's clients get the last one: %s",
+                    "the list of members cannot be read, so Kafka's clients get the last known list: %s",
                     error,
                 )
             if not self._wanted.is_set():

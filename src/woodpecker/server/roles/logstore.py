@@ -106,8 +106,8 @@ def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> Serv
         parse_address(str(advertise), "--advertise")
     elif listen[0] in ANY_HOST:
         raise InvalidRequest(
-            f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
-            "where clients and other nodes reach this one"
+            f"--listen {values['listen']} is a wildcard address: give --advertise HOST:PORT with the address at which "
+            "clients and other nodes reach this node"
         )
     return ServiceSettings(
         node=_node_settings(values),

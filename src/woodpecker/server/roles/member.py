@@ -81,7 +81,7 @@ def advertised_host(given: str, store: str) -> str:
     settings = parse_store_url(store) if "://" in store else None
     if settings is None or settings.scheme == "file":
         raise InvalidRequest(
-            "--advertise auto asks which way leads to a bucket; on a directory give the address at which "
+            "--advertise auto uses the route to a bucket, but this store is a directory: give the address at which "
             "other machines reach this one"
         )
     place = urlsplit(settings.endpoint)
@@ -146,7 +146,7 @@ class JoiningRole:
         remembered = "" if settings.directory is None else remembered_name(settings.directory)
         if settings.name and remembered and settings.name != remembered:
             raise InvalidRequest(
-                f"--dir {settings.directory} is that of {remembered}, not of {settings.name}: leave --name out"
+                f"--dir {settings.directory} belongs to {remembered}, not to {settings.name}: leave --name out"
             )
         store = await process.store()
         keyring = await keyring_of(process, serving.access)

@@ -67,7 +67,7 @@ class AuditLog:
                 return
             event = replace(event, count=count)
         if self._is_closed:
-            _log.warning("too late for the audit trail: %r", event)
+            _log.warning("the audit trail is closed, so this event was not recorded: %r", event)
             return
         if len(self._waiting) >= MOST:
             self._lost += 1
@@ -106,7 +106,7 @@ class AuditLog:
                 backoff.failures = 0
             except WoodpeckerError as error:
                 if backoff.failures == 0:
-                    _log.warning("the audit trail waits: %s", error)
+                    _log.warning("the audit trail cannot be written yet: %s", error)
                 if self._writer is not None:
                     writer, self._writer = self._writer, None
                     await asyncio.gather(writer.close(), return_exceptions=True)

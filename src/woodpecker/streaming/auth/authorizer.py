@@ -56,7 +56,7 @@ _KNOWN_GROUPS = 10_000
 _KNOWN_PASSWORDS = 1_000  # cached, because each takes a millisecond to check
 
 HOW_TO_SHOW = (
-    "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file of what serves), or the key of "
+    "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file for a server), or the key of "
     "a user with WOODPECKER_KEY (key=)"
 )
 
@@ -274,11 +274,11 @@ class Authorizer:
         try:
             found = passes.read(shown, path)
         except BadPass as error:
-            return None, f"the header authorization cannot be read: {error}"
+            return None, f"the authorization header cannot be read: {error}"
         now_ms = self._runtime.now_us() // 1000
         if not found.is_timely(now_ms):
             seconds = (found.at_ms - now_ms) / 1000
-            return None, f"the clocks differ by {seconds:.0f} s: set that of the client right"
+            return None, f"the clocks differ by {seconds:.0f} s: correct the client's clock"
         if not found.user:
             key = found.fits(key for key, _ in self._secrets())
             return (None if key is None else Principal(who=MEMBER, key=key.stored)), ""
@@ -297,11 +297,14 @@ class Authorizer:
 
     def _by_basic(self, text: str, *, is_private: bool) -> tuple[Principal | None, str]:
         if not is_private:
-            return None, "a key itself is taken over TLS only; without it show a proof"
+            return (
+                None,
+                "a plain key is accepted only over TLS; without TLS, send a proof of the key",
+            )
         try:
             name, _, key = b64decode(text, validate=True).decode().rpartition(":")
         except ValueError:
-            return None, "the header authorization cannot be read"
+            return None, "the authorization header cannot be read"
         try:
             return self.plain(name, key), ""
         except Refused as error:
@@ -457,7 +460,7 @@ def _advice(who: Who, right: Right, name: str) -> str:
 def _wrong_key(name: str) -> str:
     if name == CLUSTER_USER:
         return "that is not a secret of this cluster; `woodpecker cluster secret` prints one"
-    return f"there is no user {name!r} with that key; `woodpecker user list` shows who has which"
+    return f"there is no user {name!r} with that key; `woodpecker user list` lists the users and their keys"
 
 
 def _denied(name: str) -> Refused:
@@ -466,5 +469,5 @@ def _denied(name: str) -> Refused:
 
 def unread() -> Refusal:
     """Return the refusal that everyone but members gets until the rules have been read."""
-    text = "this process has not read yet who may do what; nothing was done"
+    text = "this process has not loaded the users and permissions yet; nothing was done"
     return Refusal(kind=ErrorCode.UNAVAILABLE, message=text)

@@ -116,7 +116,7 @@ async def _ask_as(
 
 def members_only() -> Refused:
     """Return the error for a request that only processes of the cluster may send."""
-    text = "only processes of this cluster may ask that: they know its secret"
+    text = "only processes that have this cluster's secret may send this request"
     return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
@@ -158,7 +158,9 @@ async def _create(
         found = await ask(requests.Locate(names=(request.name,)))
         if seen := _seen(authorizer, found.channels):
             return seen[0]
-    text = f"{PRINCIPAL.get().who} may not create {request.name!r}: that takes the right manage"
+    text = (
+        f"{PRINCIPAL.get().who} may not create {request.name!r}: that needs the manage permission"
+    )
     raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 

@@ -61,7 +61,7 @@ class ConsumeLane:
     def reason(self) -> str:
         """Why the leader cannot be reached, for error messages."""
         met = self._route.refusal
-        return "nobody owns it as far as is known" if met is None else met.message
+        return "it has no known leader" if met is None else met.message
 
     # --- opening and closing consumers ---
 

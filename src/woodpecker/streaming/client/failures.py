@@ -58,7 +58,7 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
     """Of a batch whose deadline has passed, and every sending of which was refused."""
     late = f"{what}: not written within {timeout_ms / 1000:g} s"
     if refusal is None:
-        return NotWritten(f"{late}: nobody served the channel; send it again")
+        return NotWritten(f"{late}: the channel had no leader; send it again")
     if refusal.kind is ErrorCode.LATER:
         return Overloaded(f"{late}: {refusal.message}")
     return NotWritten(f"{late}: {refusal.message}; send it again")
@@ -66,9 +66,11 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
 
 def unknown(refusal: Refusal | None, what: str) -> WoodpeckerError:
     """Of a batch that may be written; ``refusal``: what its last sending met."""
-    because = "the stream to its owner has ended" if refusal is None else refusal.message
+    because = "the stream to its leader has ended" if refusal is None else refusal.message
     if refusal is not None and refusal.kind is ErrorCode.EXPIRED:
-        return ProducerExpired(f"{what}: {because}; whether it was written is not known")
+        return ProducerExpired(f"{what}: {because}; it is not known whether it was written")
     if refusal is not None and refusal.kind is ErrorCode.STALE_PRODUCER:
-        return Fenced(f"{what}: {because}; whether it was written is not known", outcome="unknown")
-    return OutcomeUnknown(f"{what}: {because}; whether it was written is not known")
+        return Fenced(
+            f"{what}: {because}; it is not known whether it was written", outcome="unknown"
+        )
+    return OutcomeUnknown(f"{what}: {because}; it is not known whether it was written")

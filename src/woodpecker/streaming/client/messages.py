@@ -166,7 +166,9 @@ class Message:
             ("properties", self._pairs_bytes, settings.properties_max_bytes),
         ):
             if size > limit:
-                raise InvalidRequest(f"{self!r}: {what} of {size} bytes; at most {limit} are taken")
+                raise InvalidRequest(
+                    f"{self!r}: {what} of {size} bytes; at most {limit} are allowed"
+                )
 
     def piece(self, first: int, end: int) -> Message:
         """Internal: return a part of the payload. The first part also has the other fields."""
@@ -259,13 +261,13 @@ def as_properties(properties: PropertyInput | None) -> Properties:
     try:
         items = properties.items() if isinstance(properties, Mapping) else list(properties)
         if any(isinstance(item, str | bytes) for item in items):
-            raise TypeError("a text is no pair")
+            raise TypeError("a string is not a pair")
         pairs = tuple((as_bytes(k, "a name"), as_bytes(v, "a property")) for k, v in items)
     except (TypeError, ValueError) as error:
         raise InvalidRequest(f"properties must be a mapping or pairs: {error}") from None
     names = {name for name, _ in pairs}
     if len(names) < len(pairs):
-        raise InvalidRequest("a property is there twice: give each name once")
+        raise InvalidRequest("a property appears twice: give each name once")
     if any(name.startswith(b"\0") for name in names):
         raise InvalidRequest("names of properties that begin with a zero byte are reserved")
     return pairs

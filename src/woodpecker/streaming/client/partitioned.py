@@ -39,7 +39,7 @@ Item = TypeVar("Item")
 def one_partition(name: str, count: int, what: str) -> InvalidRequest:
     """What cannot be done with all of them at once."""
     return InvalidRequest(
-        f"channel {name!r} has {count} partitions, and {what} is of one: open {name + ':0'!r} to "
+        f"channel {name!r} has {count} partitions, and {what} applies to a single partition: open {name + ':0'!r} to "
         f"{f'{name}:{count - 1}'!r}"
     )
 
@@ -99,7 +99,7 @@ class PartitionedProducer(Producer):
         batch = [as_message(item) for item in messages]
         keys = {message.key for message in batch}
         if len(keys) > 1 or None in keys:
-            raise one_partition(self._channel, len(self._parts), "a batch without one key")
+            raise one_partition(self._channel, len(self._parts), "a batch with no common key")
         return await self._part_for(batch[0]).send_many(batch, ephemeral=ephemeral) if batch else []
 
     def submit(

@@ -70,8 +70,8 @@ def parse_lasting_start(start: StartInput, now_us: int) -> Start:
     parsed = parse_start(start)
     if parsed.form in _TIMES and parsed.value > now_us + SKEW_US:
         raise InvalidRequest(
-            f"start {start!r} lies in the future, where no message has a position yet: use 'latest', or "
-            "consume(), which waits for that time"
+            f"start {start!r} is in the future, where no message has a position yet: use 'latest', or consume(), "
+            "which waits for that time"
         )
     return parsed
 
@@ -106,7 +106,7 @@ def _check(place: Position) -> None:
 def _in_bounds(value: int) -> int:
     if not 0 <= value <= MAX_PLACE:
         raise InvalidRequest(
-            f"a place to start or end lies between 0 and {MAX_PLACE}, not at {value}"
+            f"a start or end position must be between 0 and {MAX_PLACE}, not {value}"
         )
     return int(value)
 

@@ -105,7 +105,7 @@ class Producer:
         except TimeoutError:
             await self._leave()
             seconds = self._env.timeout_ms / 1000
-            text = f"nobody served channel {self._info.name!r} within {seconds:g} s"
+            text = f"no leader served channel {self._info.name!r} within {seconds:g} s"
             raise Unavailable(f"{text}: {self._lane.reason}") from None
         except BaseException:
             await self._leave()

@@ -170,7 +170,7 @@ class Routing:
         after = applied(self.map, change)
         if after is None:
             if change.since is None:
-                text = "the map and its digest differ"
+                text = "the partition map does not match its digest"
                 raise Refused(Refusal(kind=ErrorCode.CORRUPT, message=text))
             await stream.send(Report(resend_map=True))
         elif after is not self.map:
@@ -221,8 +221,8 @@ class Route:
         if self.refusal is not None and self._owner() is not None:
             return self.refusal.message
         return (
-            f"no streaming node serves pchannel {self._pchannel} as far as is known: see "
-            "`woodpecker cluster status`, or start one with `woodpecker node serve`"
+            f"no streaming node is known to serve pchannel {self._pchannel}: see `woodpecker cluster status`, or "
+            "start one with `woodpecker node serve`"
         )
 
     def is_stale(self, entry: MapEntry) -> bool:

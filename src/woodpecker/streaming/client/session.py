@@ -255,7 +255,9 @@ class Session:
             if not self.opened.done():
                 self.opened.set_result(None)
         elif frame.next_sequence < self.window.expected:
-            return self.on_forgotten("its owner knows less of it than was acknowledged")
+            return self.on_forgotten(
+                "the leader's state of this producer is older than what was acknowledged"
+            )
         return None
 
     def on_forgotten(self, why: str) -> Refusal | None:
@@ -285,7 +287,7 @@ class Session:
             self.standing = AttachState.AWAY
             self._wake(self)
             return None
-        text = "a batch was given up while later ones were under way on a stream that was cut"
+        text = "a batch was abandoned while later ones were in flight on a stream that broke"
         return Refusal(kind=ErrorCode.INVALID, message=text)
 
     def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
@@ -327,7 +329,7 @@ class Session:
         ):
             ended = as_error(refusal, self.what)
         else:
-            met = "what became of a batch is not known" if refusal is None else refusal.message
+            met = "the outcome of a batch is unknown" if refusal is None else refusal.message
             ended = Closed(
                 f"{self.what}: {closed or f'this producer has ended: {met}'}; open a new one"
             )
@@ -347,5 +349,5 @@ class Session:
     def lose(self, drafts: Sequence[Draft]) -> None:
         """Fail ephemerals with ``OutcomeUnknown``, because their stream ended too early."""
         for draft in drafts:
-            text = f"{self.what}: its owner went away; whether listeners were told is not known"
+            text = f"{self.what}: the leader became unreachable; it is not known whether listeners received the message"
             self.fail(draft, OutcomeUnknown(text))

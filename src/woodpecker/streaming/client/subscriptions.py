@@ -332,7 +332,11 @@ class Subscription:
                 self._over(error)
                 return
             except (Unavailable, OutcomeUnknown) as error:
-                _log.warning("subscription %r is not stored: %s; trying again", self.name, error)
+                _log.warning(
+                    "the position of subscription %r could not be stored: %s; trying again",
+                    self.name,
+                    error,
+                )
                 self._count = max(1, self._count)
             except WoodpeckerError as error:
                 self._over(error)

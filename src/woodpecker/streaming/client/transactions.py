@@ -102,7 +102,7 @@ class Transaction:
         if self._is_over and not (commit or abort):
             session.room.leave(size_bytes)
             raise Closed(
-                "this transaction is not open: begin one by `with` (`async with` for asyncio)"
+                "this transaction is not open: begin one using `with` (`async with` for asyncio)"
             )
         draft = session.draft(messages, size_bytes)
         if not self._has_begun:

@@ -18,4 +18,4 @@ def decode_policy(payload: bytes) -> Policy:
     try:
         return msgspec.msgpack.decode(payload, type=Policy)
     except msgspec.MsgspecError as error:
-        raise InvalidRequest(f"the payload of the order is no policy: {error}") from error
+        raise InvalidRequest(f"the payload is not a valid policy: {error}") from error

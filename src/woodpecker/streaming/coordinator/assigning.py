@@ -260,7 +260,11 @@ class Assigner:
         if is_there or life is None:
             del self._wishes[record.name]
             if not is_there:
-                _log.warning("pchannel %s is not moved: node %s takes none now", record.name, node)
+                _log.warning(
+                    "pchannel %s is not moved: node %s is not accepting pchannels",
+                    record.name,
+                    node,
+                )
             return None
         return life
 
@@ -298,9 +302,11 @@ class Assigner:
                 stored = await self._records.change(PCHANNELS.key(name), decide, seen=seen)
             except OutcomeUnknown as error:
                 is_in_doubt = True
-                _log.warning("pchannel %s: nothing is decided: %s", name, error)
+                _log.warning(
+                    "pchannel %s: the assignment may not have been stored: %s", name, error
+                )
             except (Unavailable, _Outdated) as error:
-                _log.info("pchannel %s: nothing was decided: %s", name, error)
+                _log.info("pchannel %s was not assigned: %s", name, error)
                 self.look_at(name)
                 return
         self.adopt(stored)

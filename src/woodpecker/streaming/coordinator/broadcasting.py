@@ -164,21 +164,25 @@ class BroadcastManager:
         if len(request.type) > TYPE_MAX_CHARS:
             raise _refused(
                 ErrorCode.INVALID,
-                f"a type of {len(request.type)} characters; allowed are {TYPE_MAX_CHARS}",
+                f"a type of {len(request.type)} characters; the limit is {TYPE_MAX_CHARS}",
             )
         limit = self._settings.broadcast_payload_bytes
         if len(request.payload) > limit:
             size = len(request.payload)
             raise _refused(
                 ErrorCode.INVALID,
-                f"a payload of {size} bytes: a broadcast may carry {limit}; refer to a larger one",
+                f"a payload of {size} bytes: a broadcast may carry {limit}; store a larger payload elsewhere and send "
+                "a reference to it",
             )
         if len(self._tasks) >= AT_ONCE:
-            raise _refused(ErrorCode.LATER, f"{AT_ONCE} broadcasts are under way: ask again")
+            raise _refused(ErrorCode.LATER, f"{AT_ONCE} broadcasts are under way: try again")
 
     def _check_ready(self) -> None:
         if not self._is_ready:
-            raise _refused(ErrorCode.LATER, "unfinished broadcasts are being looked for: ask again")
+            raise _refused(
+                ErrorCode.LATER,
+                "the coordinator is still looking for unfinished broadcasts: try again",
+            )
 
     async def _find(self, key: str) -> BroadcastInfo | None:
         """Return the outcome of the broadcast with this key, or None if none has begun."""
@@ -187,7 +191,7 @@ class BroadcastManager:
             return await self._follow(task)
         record = await self._load(key)
         if record is not None and record.state is not BroadcastState.DONE:
-            raise _refused(ErrorCode.LATER, f"broadcast {key!r} is being taken over: ask again")
+            raise _refused(ErrorCode.LATER, f"broadcast {key!r} is being taken over: try again")
         return None if record is None else _told(record)
 
     async def _load(self, key: str) -> BroadcastRecord | None:
@@ -270,7 +274,7 @@ class BroadcastManager:
         except (WoodpeckerError, Refused) as error:
             task.error = error
         if task.record is None or broadcasts.is_tombstone(task.record):
-            text = f"broadcast {task.key!r} was begun by another coordinator: ask again"
+            text = f"broadcast {task.key!r} was begun by another coordinator: try again"
             task.error = task.error or _refused(ErrorCode.LATER, text)
             self._drop(task)
             return
@@ -303,7 +307,7 @@ class BroadcastManager:
                 if await self._try_to_finish(task):
                     return
             except (WoodpeckerError, Refused) as error:
-                _log.info("broadcast %s goes on later: %s", task.key, error)
+                _log.info("broadcast %s will continue later: %s", task.key, error)
             await backoff.pause()
 
     async def _try_to_finish(self, task: _Task) -> bool:
@@ -390,7 +394,7 @@ class BroadcastManager:
                 try:
                     await self._rebuild()
                 except (WoodpeckerError, Refused) as error:
-                    _log.debug("broadcasts cannot be looked for yet: %s", error)
+                    _log.debug("unfinished broadcasts cannot be listed yet: %s", error)
                     await backoff.pause()
             while True:
                 await self._runtime.sleep_ms(AGAIN_MS)
@@ -437,7 +441,7 @@ class BroadcastManager:
 
 def _abandon(task: _Task) -> None:
     """Notify the waiting callers that another coordinator may continue the broadcast."""
-    text = f"the coordinator steps down: another one goes on with {task.key!r}, ask it"
+    text = f"the coordinator is stepping down: its successor continues {task.key!r}, so send the request there"
     task.error = task.error or _refused(ErrorCode.UNKNOWN, text)
     task.settled.set()
 

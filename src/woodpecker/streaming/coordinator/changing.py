@@ -167,9 +167,7 @@ class Changes:
         """Create the missing partitions, and return how many there are."""
         count = record.partitions if wanted is None else wanted
         if count < record.partitions:
-            text = (
-                f"channel {record.name!r} has {record.partitions} partitions; it can only get more"
-            )
+            text = f"channel {record.name!r} has {record.partitions} partitions; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if count > record.partitions:
             await self._partitions.check(record.name, count)
@@ -225,17 +223,17 @@ def _still(record: VchannelRecord, found: VchannelRecord | None, version: int) -
 
 
 def _overtaken(name: str) -> Refused:
-    text = f"another coordinator has changed channel {name!r} meanwhile: ask again"
+    text = f"another coordinator has changed channel {name!r} meanwhile: try again"
     return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def no_channel(name: str) -> Refused:
     """The refusal for a name that no channel has."""
-    text = f"there is no channel {name!r}; `woodpecker channel list` shows those there are"
+    text = f"there is no channel {name!r}; `woodpecker channel list` lists the existing ones"
     return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
 
 
 def is_partition(record: VchannelRecord) -> Refused:
     """The refusal for a request that names a partition instead of its topic."""
-    text = f"channel {record.name!r} is a partition of {record.topic!r}: name that one"
+    text = f"channel {record.name!r} is a partition of {record.topic!r}: use that channel's name"
     return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

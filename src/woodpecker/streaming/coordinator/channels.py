@@ -164,8 +164,8 @@ class ChannelManager:
     async def _check_level(self) -> None:
         if await find_level(self._records) < COUNTING:
             text = (
-                "partitions and names that begin with _ need feature level 2: raise it with `woodpecker "
-                "cluster upgrade` once all members are new"
+                "partitions and names that begin with _ need feature level 2: raise it with `woodpecker cluster "
+                "upgrade` once all members are upgraded"
             )
             raise _refused(ErrorCode.INVALID, text)
 
@@ -286,7 +286,7 @@ class ChannelManager:
             return await self._finish_once(name, seen)
         except Unavailable as error:
             raise OutcomeUnknown(
-                f"channel {name!r}: what is begun is finished later: {error}"
+                f"channel {name!r}: the change has begun and will be finished later: {error}"
             ) from error
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:

@@ -75,10 +75,10 @@ class Operations:
         else:
             life = self._balancer.choose((owner,))
         if life is None:
-            what = f"node {request.node} is none that" if request.node else "no other node"
+            what = f"node {request.node} cannot" if request.node else "no other node can"
             raise _refused(
                 ErrorCode.INVALID,
-                f"{what} may be given pchannel {request.pchannel}: `woodpecker cluster status` shows the "
+                f"{what} be given pchannel {request.pchannel}: `woodpecker cluster status` shows the "
                 "nodes' states",
             )
         self._assigner.wish(request.pchannel, life.node)

@@ -14,8 +14,8 @@ from woodpecker.streaming.requests import Request
 PATIENCE_MS = 8_000  # below the 10 s after which whoever asks the coordinator would not hear why
 LEAST_CALL_MS = 1_000
 NOBODY = (
-    "no streaming node serves it: start one with `woodpecker node serve`, or see in `woodpecker cluster status` "
-    "what it waits for"
+    "no streaming node serves it: start one with `woodpecker node serve`, or run `woodpecker cluster status` to see "
+    "what it is waiting for"
 )
 ASK_AGAIN = (ErrorCode.MOVED, ErrorCode.LATER, ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE)
 

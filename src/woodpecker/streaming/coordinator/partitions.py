@@ -82,7 +82,7 @@ class Partitions:
         try:
             await result_of(self._making[key])
         except Stopped:
-            text = f"another coordinator makes the partitions of {topic.name!r} now: ask again"
+            text = f"another coordinator is creating the partitions of {topic.name!r}: try again"
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
     def _done(self, key: tuple[int, int], task: asyncio.Task[None]) -> None:
@@ -156,7 +156,5 @@ def _existing(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:
 
 
 def _taken(name: str, topic: str) -> Refused:
-    text = (
-        f"channel {name!r} is there, and no partition of {topic!r}: delete it, or take another name"
-    )
+    text = f"channel {name!r} exists and is not a partition of {topic!r}: delete it, or use another name"
     return Refused(Refusal(kind=ErrorCode.EXISTS, message=text))

@@ -94,12 +94,12 @@ class Placing:
         if wanted and wanted not in records:
             raise _refused(ErrorCode.INVALID, f"there is no pchannel {wanted!r}")
         if not names:
-            raise _refused(ErrorCode.LATER, "there is no pchannel yet: ask again", after_ms=500)
+            raise _refused(ErrorCode.LATER, "there is no pchannel yet: try again", after_ms=500)
         name = min(names, key=lambda name: (self.counts[name], name))
         if self.counts[name] >= self._limit:
             raise _refused(
                 ErrorCode.INVALID,
-                f"pchannel {name} has {self._limit} channels, which is all it may have: add pchannels",
+                f"pchannel {name} has {self._limit} channels, which is the limit: add pchannels",
             )
         if records[name].owner is None:
             text = f"pchannel {name}: {NOBODY}; nothing was done"
@@ -135,7 +135,7 @@ class Placing:
         try:
             while any(self._pchannels()[name].owner is None for name in names):
                 if self._runtime.monotonic_ms() >= until_ms:
-                    raise _refused(ErrorCode.LATER, "nobody serves the new logs yet: ask again")
+                    raise _refused(ErrorCode.LATER, "the new logs have no leader yet: try again")
                 await self._runtime.sleep_ms(PLACE_AGAIN_MS)
             yield names
         finally:

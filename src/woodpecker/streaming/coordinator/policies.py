@@ -45,8 +45,8 @@ async def allowed_by_level(records: StreamRecords, request: Request) -> Request:
         return request
     if native:
         raise _invalid(
-            f"{native[0]} needs feature level {ARCHIVE}: raise it with `woodpecker cluster upgrade` "
-            "once all members are new"
+            f"{native[0]} needs feature level {ARCHIVE}: raise it with `woodpecker cluster upgrade` once all members "
+            "are upgraded"
         )
     return replace(request, activate=())
 

@@ -133,7 +133,7 @@ class Coordinator:
         if not leadership.may_decide() and not isinstance(request, READS):
             raise _refused(
                 ErrorCode.UNAVAILABLE,
-                "the metadata store does not answer the coordinator: nothing was changed, ask again",
+                "the metadata store does not answer the coordinator: nothing was changed, try again",
             )
         handler = leadership.handlers.get(type(request))
         if handler is None:

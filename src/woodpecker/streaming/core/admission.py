@@ -145,7 +145,7 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
     if asked.epoch > session.epoch:
         return Refusal(
             kind=ErrorCode.MOVED,
-            message=f"{who}: epoch {asked.epoch} was granted by a newer owner; find it",
+            message=f"{who}: epoch {asked.epoch} was granted by a newer leader; look up the current leader",
         )
     if asked.epoch < session.epoch:
         return Refusal(
@@ -162,8 +162,8 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
             return Repeat(result=result)
     return Refusal(
         kind=ErrorCode.EXPIRED,
-        message=f"{who}: sequence {asked.sequence} is older than the results kept; "
-        "it was written, where is not known any more",
+        message=f"{who}: sequence {asked.sequence} is older than the results kept; it was written, but its position is no "
+        "longer known",
     )
 
 
@@ -181,15 +181,14 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
         )
     if asked.grant_tick > tick:
         return Refusal(
-            kind=ErrorCode.INVALID, message=f"{who}: its grant was not made here; attach anew"
+            kind=ErrorCode.INVALID, message=f"{who}: its grant was not made here; attach again"
         )
     if asked.sequence > 0:
         return _gap(asked, 0)
     if not fold.sessions.has_room(tick, fold.limits):
         return Refusal(
             kind=ErrorCode.LATER,
-            message=f"{who}: {len(fold.sessions)} producers write here, and no more are taken now; try "
-            "again later",
+            message=f"{who}: {len(fold.sessions)} producers write to this log, which is the limit; try again later",
             reason=TABLE_FULL,
             after_ms=TABLE_FULL_MS,
         )
@@ -218,8 +217,8 @@ def too_large(size_bytes: int, largest_bytes: int, settings: StreamSettings) -> 
     if largest_bytes <= settings.message_max_bytes and size_bytes <= settings.batch_max_bytes:
         return None
     return _invalid(
-        f"a batch of {size_bytes} bytes, largest message {largest_bytes}; allowed are "
-        f"{settings.batch_max_bytes} and {settings.message_max_bytes}"
+        f"a batch of {size_bytes} bytes, largest message {largest_bytes}; the limits are {settings.batch_max_bytes} "
+        f"and {settings.message_max_bytes}"
     )
 
 
@@ -233,15 +232,15 @@ def _malformed(asked: Asked, settings: StreamSettings) -> Refusal | None:
     if asked.number < (0 if needs_number else NO_TXN):
         return _invalid("begin, commit, abort and join need the number of a transaction, from 0 on")
     if asked.abort and (asked.begin or asked.commit or asked.count):
-        return _invalid("an abort stands alone, without messages")
+        return _invalid("an abort must not carry messages")
     if asked.join and not asked.commit:
-        return _invalid("join is said with the commit")
+        return _invalid("join is allowed only together with commit")
     if not asked.count and not (asked.begin or is_end):
         return _invalid("a batch without messages")
     keep_alive = asked.keep_alive_ms or settings.transaction_keep_alive_ms
     if asked.begin and not MIN_KEEP_ALIVE_MS <= keep_alive <= MAX_KEEP_ALIVE_MS:
         return _invalid(
-            f"keep-alive of {keep_alive} ms; allowed are {MIN_KEEP_ALIVE_MS} to {MAX_KEEP_ALIVE_MS}"
+            f"keep-alive of {keep_alive} ms; the allowed range is {MIN_KEEP_ALIVE_MS} to {MAX_KEEP_ALIVE_MS}"
         )
     return None
 
@@ -273,9 +272,8 @@ def _transaction(fold: Fold, asked: Asked, settings: StreamSettings) -> Txn | Re
     )
     if refused is None and too_large:
         refused = _invalid(
-            f"transaction {asked.number} would have {entries + asked.count} messages, "
-            f"{size_bytes + asked.size_bytes} bytes; allowed are {settings.transaction_max_entries} and "
-            f"{settings.transaction_max_bytes}; abort it"
+            f"transaction {asked.number} would have {entries + asked.count} messages, {size_bytes + asked.size_bytes} "
+            f"bytes; the limits are {settings.transaction_max_entries} and {settings.transaction_max_bytes}; abort it"
         )
     return found if refused is None else refused
 
@@ -293,10 +291,12 @@ def _may_begin(
     fold: Fold, session: Session | None, asked: Asked, settings: StreamSettings
 ) -> Refusal | None:
     if session is not None and asked.number <= session.last_number:
-        return _invalid(f"transaction {asked.number} after {session.last_number}: numbers grow")
+        return _invalid(
+            f"transaction {asked.number} after {session.last_number}: transaction numbers must increase"
+        )
     if session is not None and len(session.open) >= settings.transactions_per_session:
         return _invalid(
-            f"{len(session.open)} transactions of this producer are open; allowed are "
+            f"{len(session.open)} transactions of this producer are open; the limit is "
             f"{settings.transactions_per_session}"
         )
     if len(fold.open) >= settings.transactions_open:
@@ -322,7 +322,7 @@ def _not_open(session: Session | None, asked: Asked) -> Refusal:
                 )
             return Refusal(
                 kind=ErrorCode.ABORTED,
-                message=f"transaction {number} was aborted: {verdict.reason}; run it again whole",
+                message=f"transaction {number} was aborted: {verdict.reason}; run the whole transaction again",
                 reason=verdict.reason,
             )
     return _invalid(f"transaction {number} was decided long ago")
@@ -344,7 +344,7 @@ def _pressed(asked: Asked, pressure: Pressure) -> Refusal | None:
         return None
     return Refusal(
         kind=ErrorCode.LATER,
-        message="this channel's log takes no messages now; try again later",
+        message="this channel's log is not accepting messages at the moment; try again later",
         after_ms=PRESSED_MS,
     )
 

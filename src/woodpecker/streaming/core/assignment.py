@@ -186,7 +186,7 @@ def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act
     if view.is_reported and not owner.is_heard:
         return _assign_anew(record, view, avoid=(record.owner.node,), whom="another node")
     if owner.standing is NodeHealth.UNSURE:
-        return Wait(whom=f"word of node {record.owner.node}")
+        return Wait(whom=f"a report from node {record.owner.node}")
     if owner.status is not None and owner.status.term > record.term:
         return Reread()
     return None
@@ -363,7 +363,7 @@ def _opening(
     assert record.owner is not None and view.owner is not None
     now_ms, whom = view.now_ms, f"node {record.owner.node} to serve"
     if record.state is Assignment.ASSIGNED and not view.owner.is_heard:
-        return memory, Wait(whom=f"word of node {record.owner.node}")
+        return memory, Wait(whom=f"a report from node {record.owner.node}")
     if memory.asked_ms is None:
         memory, first = _formers_first(record, memory, view, timing)
         if first is not None:

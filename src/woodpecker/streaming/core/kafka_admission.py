@@ -81,7 +81,7 @@ def _session(
             and held_back[0] == records.epoch
             and held_back[1] != records.sequence
         ):
-            text = f"{who}: sequence {held_back[1]} was refused for the moment and comes first"
+            text = f"{who}: sequence {held_back[1]} was refused temporarily and must be sent again first"
             return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
         if not fold.kafka_sessions.has_room(tick, fold.limits):
             text = (
@@ -111,16 +111,14 @@ def _channel(fold: Fold, vcid: int) -> Refusal | None:
     if vcid not in fold.vchannels:
         return gone(vcid)
     if fold.counted_from < 0:
-        text = (
-            "this store is at feature level 1: `woodpecker cluster upgrade` lets Kafka's clients in"
-        )
+        text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable Kafka clients"
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
     return None
 
 
 def _malformed(records: Records, now_us: int, ahead_max_ms: int) -> Refusal | None:
     if records.size_bytes > BATCH_MAX_BYTES:
-        text = f"a batch of {records.size_bytes} bytes; allowed are {BATCH_MAX_BYTES}"
+        text = f"a batch of {records.size_bytes} bytes; the limit is {BATCH_MAX_BYTES}"
         return Refusal(kind=ErrorCode.INVALID, message=text, reason=TOO_LARGE)
     ahead_ms = records.newest_ms - now_us // 1000
     if ahead_ms > ahead_max_ms:
@@ -137,5 +135,5 @@ def _pressed(records: Records, pressure: Pressure) -> Refusal | None:
         return pressure.refusal
     if records.size_bytes <= pressure.room_bytes and not pressure.is_rejecting:
         return None
-    text = "this channel's log takes nothing now; come again"
+    text = "this channel's log is not accepting writes at the moment; try again later"
     return Refusal(kind=ErrorCode.LATER, message=text, after_ms=PRESSED_MS)

@@ -102,7 +102,7 @@ def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) 
     """
     if not quota.bytes_kept or kept_bytes < quota.bytes_kept:
         return None
-    text = f"the quota of {names!r} is {quota.bytes_kept} bytes kept: trim or delete channels, or keep less long"
+    text = f"the quota of {names!r} is {quota.bytes_kept} bytes kept: trim or delete channels, or shorten their retention"
     if full_for_ms < SETTLED_MS:
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000)
     return Refusal(kind=ErrorCode.INVALID, message=text, reason=QUOTA)

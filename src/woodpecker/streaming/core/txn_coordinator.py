@@ -112,7 +112,7 @@ def add_participants(
     known = set(row.participants)
     new = [one for one in dict.fromkeys(participants) if one not in known]
     if sum(_size_of(one) for one in (*known, *new) if not one.vcid) > GROUPS_MAX_BYTES:
-        text = f"the names of a transaction's groups may take {GROUPS_MAX_BYTES} bytes together"
+        text = f"the names of a transaction's groups may take at most {GROUPS_MAX_BYTES} bytes together"
         return Refusal(kind=ErrorCode.INVALID, message=text)
     return _additions(who, new)
 

@@ -40,7 +40,9 @@ def make_grant(right: str, names: str = "*") -> Grant:
     if right not in tuple(Right):
         raise InvalidRequest(f"right {right!r}: use {', '.join(Right)}")
     if right == Right.OPERATE and names != "*":
-        raise InvalidRequest("operate is about the whole service: give it without names")
+        raise InvalidRequest(
+            "the operate permission applies to the whole service: grant it without names"
+        )
     return Grant(right=Right(right), names=check_pattern(names))
 
 
@@ -54,9 +56,9 @@ def with_user(
     user = rules.users.get(name) or User(name=name)
     other = next((u.name for u in rules.users.values() if u.certificate == certificate), name)
     if certificate and other != name:
-        raise InvalidRequest(f"the certificate name {certificate!r} is that of user {other}")
+        raise InvalidRequest(f"the certificate name {certificate!r} belongs to user {other}")
     if len(rules.users) >= MOST_USERS and name not in rules.users:
-        raise InvalidRequest(f"there are {MOST_USERS} users, which is all there may be")
+        raise InvalidRequest(f"there are {MOST_USERS} users, which is the limit")
     user = replace(user, certificate=certificate or user.certificate)
     return replace(_with(rules, _granted(user, grants)), demands_secret=True)
 
@@ -67,8 +69,8 @@ def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
     if len(user.keys) >= MOST_KEYS:
         numbers = " and ".join(str(known.number) for known in user.keys)
         raise InvalidRequest(
-            f"user {name} has keys {numbers}, which is all there may be: end one with "
-            f"`woodpecker user remove {name} --key {user.keys[0].number}`"
+            f"user {name} has keys {numbers}, which is the limit: remove one with `woodpecker user remove {name} "
+            f"--key {user.keys[0].number}`"
         )
     salt = salt_of(key)
     made = Key(
@@ -107,7 +109,10 @@ def revoked(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
     user = _user(rules, name)
     for grant in grants:
         if grant not in user.grants:
-            text = f"user {name} has no grant of {grant.right} on {grant.names!r}; `woodpecker user list` shows his"
+            text = (
+                f"user {name} has no grant of {grant.right} on {grant.names!r}; `woodpecker user list` shows the "
+                "user's grants"
+            )
             raise NotFound(text)
     return _with(rules, replace(user, grants=tuple(g for g in user.grants if g not in grants)))
 
@@ -126,7 +131,7 @@ def with_secret(rules: Rules, secret: str) -> Rules:
     if secret in rules.secrets:
         return rules
     if len(rules.secrets) >= MOST_SECRETS:
-        raise InvalidRequest("an older secret still counts: end it before the next change")
+        raise InvalidRequest("an older secret is still valid: end it before the next change")
     return replace(rules, secrets=(secret, *rules.secrets))
 
 
@@ -155,8 +160,8 @@ def _granted(user: User, grants: Sequence[Grant]) -> User:
     found = tuple(sorted({*user.grants, *grants}))
     if len(found) > MOST_GRANTS:
         raise InvalidRequest(
-            f"user {user.name} would have {len(found)} grants; {MOST_GRANTS} are allowed: name channels "
-            "alike, and grant a prefix"
+            f"user {user.name} would have {len(found)} grants; {MOST_GRANTS} are allowed: give the channels a common "
+            "prefix, and grant that prefix"
         )
     return replace(user, grants=found)
 

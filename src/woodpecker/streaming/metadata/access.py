@@ -119,7 +119,10 @@ class AccessRecords:
             except WoodpeckerError as error:
                 if str(error) != trouble:
                     trouble = str(error)
-                    _log.warning("who may do what stays as it was: %s", error)
+                    _log.warning(
+                        "users and permissions cannot be reloaded, so the previous ones stay in effect: %s",
+                        error,
+                    )
 
     def _new_secret(self) -> str:
         return urlsafe_b64encode(self._random(32)).decode()

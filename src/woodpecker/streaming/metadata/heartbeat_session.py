@@ -117,9 +117,12 @@ class HeartbeatSession(Heartbeat[R]):
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._key)
         if seen.record is None or seen.version is None:
-            return "its record is removed, as after a day of silence, or the metadata store was replaced"
+            return (
+                "its record was removed, which happens after a day without heartbeats, or the metadata store was "
+                "replaced"
+            )
         if not self._is_mine(seen.record):
-            return f"its record is another process's: {seen.record}"
+            return f"its record belongs to another process: {seen.record}"
         is_changed = seen.record not in (self._record, self._sent)
         self._adopt(seen.record, seen.version)
         if is_changed:

@@ -280,8 +280,8 @@ class PchannelOwner:
         """Raise Broken if this node's clock has just jumped, because no term may start from it."""
         if jumped_us := self._context.clock.jumped_us:
             raise Broken(
-                f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: "
-                "no term begins by it before coordinators have judged it"
+                f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: it cannot become a leader until the "
+                "coordinators have checked its clock"
             )
 
     async def _open_writer(self, term: int) -> Event:
@@ -321,7 +321,7 @@ class PchannelOwner:
         ahead_us = fold.last_tick - self._context.runtime.now_us()
         if ahead_us > MOST_JUMP_US:
             _log.error(
-                "%s: its ticks are %d s ahead of this node's clock: an owner had a clock that was ahead",
+                "%s: its ticks are %d s ahead of this node's clock: an earlier leader's clock was ahead",
                 self.name, ahead_us // 1_000_000,
             )  # fmt: skip
         leader = self.leader = PchannelLeader(

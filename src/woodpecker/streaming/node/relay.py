@@ -51,7 +51,7 @@ class Relay:
                 if error.refusal.kind is ErrorCode.NOT_LEADER:
                     self._address = error.refusal.address
         assert refused is not None
-        text = f"no coordinator can be reached: {refused}; try again in some seconds"
+        text = f"no coordinator can be reached: {refused}; try again in a few seconds"
         raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
 
     async def discover(self, stream: Stream[frames.DiscoverDown, frames.DiscoverUp]) -> None:
@@ -83,7 +83,7 @@ class Relay:
             try:
                 record = (await self._records.load(COORDINATOR)).record
             except WoodpeckerError as error:
-                text = f"this node cannot ask who is coordinator: {error}"
+                text = f"this node cannot look up the coordinator: {error}"
                 raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text)) from error
             if record is None or not record.address:
                 text = "no coordinator has ever run here: start one"

@@ -270,7 +270,7 @@ class Sequencer:
         # If the seqs differ, the writer has dropped batches that the fold already contains.
         if self._writer.next_seq != meta.seq:
             self.end(NotWritten("batches before this one were refused by the writer"))
-            raise NotWritten("this owner's life has ended; a new one begins")
+            raise NotWritten("this leader has stopped; a new one is starting")
         column = encode_column(meta.column)
         if len(column) > COLUMN_MAX_BYTES:
             raise InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")

@@ -265,7 +265,9 @@ class StreamingNode:
 
     def _session_lost(self, reason: str) -> None:
         _log.error(
-            "node %s serves on until it is fenced, and registers no more: %s", self.node, reason
+            "node %s keeps serving until it is fenced, but stops sending heartbeats: %s",
+            self.node,
+            reason,
         )
         self.lost.set()
 
@@ -402,7 +404,7 @@ class StreamingNode:
         self, hello: frames.ProduceHello | frames.ConsumeHello | work_frames.WorkHello
     ) -> PchannelLeader:
         if hello.incarnation != self.incarnation:
-            raise Refused(moved(f"node {self.node} was started anew: ask for a newer map"))
+            raise Refused(moved(f"node {self.node} has restarted: request a newer map"))
         return self.leader_of(hello.pchannel, hello.term)
 
     def leader_of(self, pchannel: str, term: int | None = None) -> PchannelLeader:

@@ -119,7 +119,7 @@ async def append_control(
     size, most = len(request.payload), leader.settings.message_max_bytes
     # Check the size here: the log would reject the record only after the fold had applied it.
     if size > most:
-        raise InvalidRequest(f"a payload of {size} bytes; allowed are {most}")
+        raise InvalidRequest(f"a payload of {size} bytes; the limit is {most}")
     if request.kind == CHECK_QUOTA:
         if refusal := leader.pressure_on(request.vcid).refusal:
             raise Refused(refusal)

@@ -108,7 +108,9 @@ async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> 
                 found = direct
                 _log.debug("a stream to %s has a direct connection", address)
     except (OSError, ValueError, InvalidRequest) as error:
-        _log.info("the direct port of %s is not reached, so gRPC goes on: %r", address, error)
+        _log.info(
+            "the direct port of %s is unreachable, so gRPC is used instead: %r", address, error
+        )
     finally:
         if found is None:
             direct.abort()

@@ -63,7 +63,9 @@ class _ServerFiles:
         except InvalidRequest as error:
             if is_first:
                 raise
-            _log.warning("the certificate stays as it was: %s", error)
+            _log.warning(
+                "the certificate cannot be reloaded, so the previous one stays in use: %s", error
+            )
             return None
         if not is_first:
             _log.info("%s was read again", self._access.tls_cert)

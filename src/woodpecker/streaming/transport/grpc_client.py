@@ -138,7 +138,10 @@ class GrpcDialer:
         try:
             self._credentials = client_credentials(self.access)
         except (InvalidRequest, OSError) as error:
-            _log.warning("the certificates of this client stay as they were: %s", error)
+            _log.warning(
+                "this client's certificates cannot be reloaded, so the previous ones stay in use: %s",
+                error,
+            )
             return
         self._former += self._channels.values()
         self._channels = {}

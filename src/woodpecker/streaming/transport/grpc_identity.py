@@ -65,7 +65,7 @@ class Identity:
             return False
         if not self._may_show_token:
             _log.warning(
-                "%s is of an older version, which knows no proofs, and its token is shown over TLS only: "
+                "%s runs an older version that does not support proofs, and the token itself is sent only over TLS: "
                 "update the servers first",
                 address,
             )
@@ -78,5 +78,5 @@ def _passes_of_user(key: str, before: list[passes.SigningKey]) -> list[passes.Si
     try:
         return [passes.user_pass(key)]
     except InvalidRequest as error:
-        _log.warning("the key before goes on: %s", error)
+        _log.warning("the key cannot be reloaded, so the previous one stays in use: %s", error)
         return before

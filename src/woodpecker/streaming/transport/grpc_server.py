@@ -87,8 +87,10 @@ class GrpcServer:
                 else self._server.add_secure_port(address, credentials)
             )
         except RuntimeError as error:  # gRPC tells no more than where its log would be
-            text = f"cannot listen on {address}: it is in use, or of another machine; give another port "
-            raise InvalidRequest(text + "(--port or --listen), or end what runs there") from error
+            text = f"cannot listen on {address}: it is in use, or belongs to another machine; give another port "
+            raise InvalidRequest(
+                text + "(--port or --listen), or stop the process that uses it"
+            ) from error
         return port
 
     async def start(self, services: Services, direct_port: int | None = None) -> None:

@@ -71,5 +71,9 @@ def refusal_of(error: AioRpcError, what: str) -> Refusal:
     kind = _BEFORE.get(code, ErrorCode.UNKNOWN)
     if kind is ErrorCode.UNKNOWN and "larger than max" in details:
         kind = ErrorCode.INVALID
-    advice = "whether it was done is not known" if kind is ErrorCode.UNKNOWN else "nothing was done"
+    advice = (
+        "it is not known whether it took effect"
+        if kind is ErrorCode.UNKNOWN
+        else "nothing was done"
+    )
     return Refusal(kind=kind, message=f"{what}: {code.name}: {details}; {advice}")

@@ -217,7 +217,7 @@ class MemoryEndpoint:
         what = f"{type(request).__name__} to {self.address}"
         server = None if self._dialer.is_closed else self._network.server_at(self.address)
         if server is None:
-            text = f"{what}: nobody answers there; nothing was done"
+            text = f"{what}: no server answers at that address; nothing was done"
             raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         line = self._line(what)
         here, there = line.ends()
@@ -227,7 +227,9 @@ class MemoryEndpoint:
                 await here.send(request)
                 return await here.receive()  # type: ignore[return-value]  # of the request's type
         except TimeoutError:
-            text = f"{what}: no answer within {timeout_ms} ms; whether it was done is not known"
+            text = (
+                f"{what}: no answer within {timeout_ms} ms; it is not known whether it took effect"
+            )
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
         finally:
             self._network.remove(line)

@@ -115,11 +115,11 @@ def not_served(what: str) -> Refused:
 def failed(what: str, error: Exception) -> Refused:
     """A service raised what it should not: the caller learns that nothing is known; the log says why."""
     _log.error("%s failed", what, exc_info=error)
-    text = f"{what} failed at the server: {error}; whether it was done is not known"
+    text = f"{what} failed at the server: {error}; it is not known whether it took effect"
     return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def ended(what: str) -> Refused:
     """A stream is cut."""
-    text = f"{what} has ended; nothing is known of what was not answered"
+    text = f"{what} has ended; the outcome of unanswered requests is unknown"
     return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))

@@ -394,7 +394,7 @@ class TransportSuite:
         await waiting
         assert not link.is_open
         for future in futures:
-            with pytest.raises(Unavailable, match=r"n1.+closed.+may have been done"):
+            with pytest.raises(Unavailable, match=r"n1.+closed.+may have taken effect"):
                 await future
         with pytest.raises(Unavailable, match="closed"):
             await link.send(append(1), b"x", timeout_ms=LONG_MS)

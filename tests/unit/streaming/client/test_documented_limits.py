@@ -40,7 +40,7 @@ async def test_properties_of_64_kib():
 async def test_4096_properties():
     async with producing() as (_, producer):
         await producer.send(b"", properties={str(at): "" for at in range(4096)})
-        with pytest.raises(wp.InvalidRequest, match="4097 properties; allowed are 4096"):
+        with pytest.raises(wp.InvalidRequest, match="4097 properties; the limit is 4096"):
             await producer.send(b"", properties={str(at): "" for at in range(4097)})
 
 

@@ -470,7 +470,7 @@ async def test_opening_with_nobody_serving_is_unavailable() -> None:
         await asyncio.sleep(0.1)
         with pytest.raises(Unavailable, match=r"within 2 s.*`woodpecker node serve`"):
             await _opened(client)
-        assert "no streaming node serves" in client.trouble
+        assert "no streaming node is known to serve" in client.trouble
 
 
 @on_virtual_time

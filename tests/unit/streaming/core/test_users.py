@@ -55,10 +55,10 @@ def test_two_keys_at_most_and_no_number_twice() -> None:
 
 def test_limits_are_said() -> None:
     many = [users.make_grant("read", f"c{number}") for number in range(MOST_GRANTS + 1)]
-    with pytest.raises(InvalidRequest, match="grant a prefix"):
+    with pytest.raises(InvalidRequest, match="grant that prefix"):
         users.granted(ANN, "ann", many)
     full = Rules(users={str(n): ANN.users["ann"] for n in range(MOST_USERS)})
-    with pytest.raises(InvalidRequest, match="all there may be"):
+    with pytest.raises(InvalidRequest, match="which is the limit"):
         users.with_user(full, "bob")
 
 
@@ -74,14 +74,14 @@ def test_what_is_no_grant(right: str, names: str) -> None:
 def test_a_certificate_is_one_users() -> None:
     rules = users.with_user(ANN, "ann", certificate="laptop")
     assert users.with_user(rules, "ann", certificate="laptop") == rules
-    with pytest.raises(InvalidRequest, match="that of user ann"):
+    with pytest.raises(InvalidRequest, match="belongs to user ann"):
         users.with_user(rules, "bob", certificate="laptop")
 
 
 def test_secrets_and_quotas() -> None:
     rules = users.with_secret(users.with_secret(Rules(), "old"), "new")
     assert rules.secrets == ("new", "old")
-    with pytest.raises(InvalidRequest, match="still counts"):
+    with pytest.raises(InvalidRequest, match="still valid"):
         users.with_secret(rules, "newest")
     assert users.with_newest_secret(rules).secrets == ("new",)
     limited = users.with_quota(Rules(), "a.*", Quota(bytes_s=5))

@@ -137,15 +137,15 @@ async def test_what_cannot_be_saved_is_said_once_for_each_reason(
             full.setattr(scheduler, "write_checkpoint", refuse)
             await producing.put(b"a")
             await asyncio.sleep(60)
-            assert caplog.text.count("no checkpoint or trim") == 1
+            assert caplog.text.count("a checkpoint or trim failed") == 1
             why = "the store is away"
             await asyncio.sleep(60)
-            assert caplog.text.count("no checkpoint or trim") == 2
+            assert caplog.text.count("a checkpoint or trim failed") == 2
         await asyncio.sleep(60)
         monkeypatch.setattr(scheduler, "write_checkpoint", refuse)
         await producing.put(b"b")
         await asyncio.sleep(60)
-        assert caplog.text.count("no checkpoint or trim") == 3
+        assert caplog.text.count("a checkpoint or trim failed") == 3
 
 
 @on_virtual_time

@@ -149,7 +149,7 @@ async def test_a_stream_stays_with_grpc_if_the_port_is_not_reached(caplog):
     caplog.set_level("INFO", "woodpecker.streaming")
     async with opened() as (server, _, stream):
         await server._direct.close()
-        while "is not reached" not in caplog.text:
+        while "is unreachable" not in caplog.text:
             await exchange(stream, 1000)
         await exchange(stream, 1, 300_000)
 

@@ -95,7 +95,7 @@ async def test_tls_on_one_side_alone_is_no_connection(files):
         with pytest.raises(Refused, match="it speaks TLS: give tls_ca"):
             await call(address, Access())
     async with served() as address:
-        with pytest.raises(Refused, match="it speaks no TLS: leave out tls_ca"):
+        with pytest.raises(Refused, match="it does not use TLS: leave out tls_ca"):
             await call(address, with_ca)
 
 

@@ -47,13 +47,10 @@ def room_problem(leader: PchannelLeader, on_stream: int) -> Refusal | None:
     """Return the refusal if a stream with so many consumers, or its leader, has no room for more."""
     settings, here = leader.settings, leader.consumers
     if on_stream >= settings.consumers_per_stream:
-        text = (
-            f"{on_stream} consumers are on this stream, no more are taken: end some, or open "
-            "another client"
-        )
+        text = f"{on_stream} consumers are on this stream, which is the limit: close some, or open another client"
         return Refusal(kind=ErrorCode.INVALID, message=text)
     if here >= settings.consumers_per_pchannel:
-        text = f"{leader.name} has {here} consumers, no more are taken now; come again"
+        text = f"{leader.name} has {here} consumers, which is the limit; try again later"
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=FULL_MS)
     return None
 
@@ -187,12 +184,10 @@ class Consumption:
         if refusal := self._leader.context.quotas.consumer_problem(fold, wish.vcid):
             return refusal
         if wish.consumer in self._places:
-            text = f"consumer {wish.consumer} is there already: take another number"
+            text = f"consumer {wish.consumer} already exists: use another number"
             return Refusal(kind=ErrorCode.INVALID, message=text)
         if wish.credit_bytes <= 0:
-            text = (
-                f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes lets nothing pass"
-            )
+            text = f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes is too small to deliver anything"
             return Refusal(kind=ErrorCode.INVALID, message=text)
         return room_problem(self._leader, len(self._places))
 
@@ -211,7 +206,7 @@ class Consumption:
             return
         except Exception as error:  # noqa: BLE001  the client is told, the log says why
             _log.exception("a consumer of %s could not begin", leader.name)
-            text = f"it could not begin, for an internal error: {error!r}"
+            text = f"it could not start because of an internal error: {error!r}"
             self._refuse(place, Refusal(kind=ErrorCode.UNKNOWN, message=text))
             return
         if self._places.get(wish.consumer) is not place:

@@ -60,7 +60,11 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
     """
     channel = await channel_of(place, vcid)
     if start.term > place.term:
-        raise Refused(moved(f"that position is of term {start.term}, this owner of {place.term}"))
+        raise Refused(
+            moved(
+                f"that position belongs to term {start.term}, but this leader has term {place.term}"
+            )
+        )
     position = await _position_of(place, vcid, start, start_of(place, vcid))
     acked = place.sequencer.acked
     if position.seq > acked:
@@ -69,7 +73,7 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
         acked = place.sequencer.acked
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
-            text += "begin at it or before, or at 'latest'"
+            text += "start at or before the tail, or at 'latest'"
             raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
     channel = await channel_of(place, vcid)
     earliest = start_of(place, vcid)

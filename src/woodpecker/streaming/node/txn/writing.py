@@ -26,7 +26,7 @@ def write(leader: PchannelLeader, body: Body, vcid: int = 0) -> None:
     if leader.refusal is not None:
         raise Refused(leader.refusal)
     if leader.pressure.control_room_bytes <= 0:
-        text = f"the log of {leader.name} takes nothing now"
+        text = f"the log of {leader.name} is not accepting writes at the moment"
         raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
     try:
         leader.sequencer.write_control(body, vcid=vcid)

@@ -247,5 +247,5 @@ async def write_checkpoint(
             on_leftovers()
     except WoodpeckerError as error:
         on_leftovers()
-        _log.warning("log %s: old checkpoints stay for now: %s", log.name, error)
+        _log.warning("log %s: old checkpoints cannot be deleted yet: %s", log.name, error)
     return written.record

@@ -156,7 +156,9 @@ class OffsetIndex:
             where = f"log {self._log.name!r} {ref.name}"
             part = decode_part(await self._log.objects.get(ref.name), where=where)
         except (Corrupt, NotFound, InvalidRequest) as error:
-            _log.warning("reading by offset takes longer: %s", error)
+            _log.warning(
+                "the offset index is unavailable, so reading by offset is slower: %s", error
+            )
         if ref.name not in self._cache:
             self._cache[ref.name] = part
             self._cached_bytes += 0 if part is None else part.size_bytes

@@ -180,8 +180,7 @@ class Retention:
     async def _move(self, cursor: Cursor, bound: int) -> bool:
         """Move a cursor but keep its data, so that its consumer is told what was trimmed."""
         _log.error(
-            "%s: subscription %s stayed at seq %d for longer than a cursor may hold the log; what is below "
-            "seq %d goes",
+            "%s: subscription %s stayed at seq %d for longer than a cursor may hold the log; messages below seq %d " "will be deleted",
             self._leader.name, cursor.name, cursor.position, bound,
         )  # fmt: skip
         try:

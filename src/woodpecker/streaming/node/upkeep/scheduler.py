@@ -217,7 +217,9 @@ class Upkeep:
             # Compare errors without their numbers, because the sizes in them differ each time.
             reason = re.sub(r"\d+", "", str(error))
             if reason != self._said:
-                _log.warning("%s: no checkpoint or trim, tried again: %s", leader.name, error)
+                _log.warning(
+                    "%s: a checkpoint or trim failed and will be retried: %s", leader.name, error
+                )
             self._said = reason
             await leader.runtime.sleep_ms(5 * LOOK_MS)
         finally:

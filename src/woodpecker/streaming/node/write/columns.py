@@ -20,20 +20,20 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
     count = len(messages)
     if count > settings.batch_max_messages:
         return _invalid(
-            f"a batch of {count} messages; allowed are {settings.batch_max_messages}: send it in parts"
+            f"a batch of {count} messages; the limit is {settings.batch_max_messages}: send it in parts"
         )
     for column in (messages.keys, messages.properties, messages.types):
         if column and len(column) != count:
             return _invalid(f"a column of {len(column)} for {count} messages")
     longest = max(map(len, messages.types), default=0)
     if longest > TYPE_MAX_CHARS:
-        return _invalid(f"a type of {longest} characters; allowed are {TYPE_MAX_CHARS}")
+        return _invalid(f"a type of {longest} characters; the limit is {TYPE_MAX_CHARS}")
     largest = max(map(len, messages.keys), default=0)
     if largest > settings.key_max_bytes:
-        return _invalid(f"a key of {largest} bytes; allowed are {settings.key_max_bytes}")
+        return _invalid(f"a key of {largest} bytes; the limit is {settings.key_max_bytes}")
     for pairs in messages.properties:
         if len(pairs) > MAX_PROPERTIES and len(pairs) - allowance(pairs)[0] > MAX_PROPERTIES:
-            return _invalid(f"{len(pairs)} properties; allowed are {MAX_PROPERTIES} a message")
+            return _invalid(f"{len(pairs)} properties; the limit is {MAX_PROPERTIES} a message")
         size = 0
         for name, value in pairs:
             size += len(name) + len(value)
@@ -44,7 +44,7 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
         most = settings.properties_max_bytes
         if size > most and size - allowance(pairs)[1] > most:
             return _invalid(
-                f"properties of {size} bytes; allowed are {settings.properties_max_bytes} a message"
+                f"properties of {size} bytes; the limit is {settings.properties_max_bytes} a message"
             )
     return None
 

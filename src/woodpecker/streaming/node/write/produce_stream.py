@@ -348,7 +348,7 @@ class Production:
         if self._leader.refusal is not None:
             self._refuse(frame.session, -1, self._leader.refusal)
         elif len(frame.producer) > PRODUCER_MAX_CHARS:
-            text = f"a producer id of {len(frame.producer)} characters; allowed are {PRODUCER_MAX_CHARS}"
+            text = f"a producer id of {len(frame.producer)} characters; the limit is {PRODUCER_MAX_CHARS}"
             self._refuse(frame.session, -1, Refusal(kind=ErrorCode.INVALID, message=text))
         elif frame.producer and frame.epoch < 0:
             self._grant(frame)
