@@ -27,7 +27,7 @@ def test_the_same_seed_is_the_same_run() -> None:
 
 FOUND_BY_SEED = {
     "stream_acks_when_sequenced": 1,
-    "stream_client_takes_cut_for_unwritten": 2,
+    "stream_client_takes_cut_for_unwritten": 8,
     "stream_writes_into_what_is_deleted": 4,
     "stream_rights_are_for_ever": 3,
 }

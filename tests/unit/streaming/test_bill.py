@@ -48,7 +48,8 @@ def loaded(*, partitions=6, rate=40, **settings):
 
 def test_without_a_limit_each_member_writes_one_log_and_the_bill_says_what_that_costs():
     cost, bill, _ = loaded(rate=100)
-    assert 400 < cost < 650
+    # Three busy logs and the heartbeats cost about $650, and a fourth log would add $200.
+    assert 400 < cost < 700
     assert (len(bill.blocks), bill.limit) == (3, 0)
     assert bill.total == pytest.approx(cost, rel=0.05)
 
