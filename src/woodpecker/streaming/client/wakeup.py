@@ -11,6 +11,11 @@ class Wakeup:
     def __init__(self) -> None:
         self._event = asyncio.Event()
 
+    @property
+    def is_woken(self) -> bool:
+        """Whether the present or next wait is about to end."""
+        return self._event.is_set()
+
     def wake(self) -> None:
         """End the wait, present or next."""
         self._event.set()

@@ -86,7 +86,7 @@ class WorkLane:
     def wake_soon(self, worker: Worker) -> None:
         """Send them within moments, so that more acknowledgements can share a frame."""
         self._dirty[worker.number] = None
-        if self._linger is None:
+        if self._linger is None and not self._wakeup.is_woken:
             self._linger = asyncio.get_running_loop().call_later(LINGER_S, self._lingered)
 
     def _lingered(self) -> None:
@@ -140,6 +140,10 @@ class WorkLane:
                 due.extend(worker.frames(now_ms))
         self._gone.clear()
         self._dirty.clear()
+        # Nothing waits for the timer any more, and it would wake the process for nothing.
+        if self._linger is not None:
+            self._linger.cancel()
+            self._linger = None
         return due
 
     def _take(self, frame: WorkDown, entry: MapEntry) -> None:

@@ -33,17 +33,21 @@ class Direct(asyncio.BufferedProtocol):
         self._start = self._end = 0  # of what came and was not read
         self._wanted = 0
         self._unsent = b""
-        self._is_deaf = False
+        self._is_deaf = self._is_between_frames = False
+        self._shrinking: asyncio.TimerHandle | None = None
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
 
     async def read(self, max_bytes: int) -> memoryview:
         """The next frame, good until the next call."""
-        idle = asyncio.get_running_loop().call_later(IDLE_S, self._shrink)
+        # One timer serves many frames, because a timer costs as much as a small frame.
+        if self._shrinking is None and len(self._buffer) > LEAST_BYTES:
+            self._shrinking = asyncio.get_running_loop().call_later(IDLE_S, self._shrink)
+        self._is_between_frames = True
         try:
             (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
         finally:
-            idle.cancel()
+            self._is_between_frames = False
         if size_bytes > max_bytes:
             self.abort()
             raise ConnectionError(f"a frame of {size_bytes} bytes; {max_bytes} are taken at most")
@@ -97,7 +101,9 @@ class Direct(asyncio.BufferedProtocol):
         return self._buffer[self._start - size_bytes : self._start]
 
     def _shrink(self) -> None:
-        if not self._end:
+        """Give a large buffer back. A busy connection grows it again, once in ``IDLE_S`` at most."""
+        self._shrinking = None
+        if self._is_between_frames and not self._end:
             self._buffer = memoryview(bytearray(LEAST_BYTES))
 
     def _make_room(self, size_bytes: int) -> None:
@@ -143,6 +149,8 @@ class Direct(asyncio.BufferedProtocol):
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._shrinking is not None:
+            self._shrinking.cancel()
         for event in (self.lost, self._readable, self._writable):
             event.set()
 
