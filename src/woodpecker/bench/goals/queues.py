@@ -34,6 +34,8 @@ BATCH, PACED_RATE = 100, 500
 # With the default plan of three slices of 0.8 s, each system gets ten seconds of each load.
 FACTOR = 4.2
 BACKLOG, BACKLOG_PER_SECOND = 1_000_000, 1_250_000
+# The cache of the newest messages grows to its limit under any load, and would hide the queue.
+SMALL_CACHE = f"WOODPECKER_STREAMING_TAIL_BYTES={32 << 20}"
 QUEUE = f"work queue, {WORKERS} workers"
 
 
@@ -133,12 +135,14 @@ async def _crew(system: System, batch: int, directory: Path, stack: AsyncExitSta
 
 async def _memory(directory: Path, count: int) -> Found:
     """Work off a backlog on a new server, while the worker with the oldest jobs hangs."""
-    async with woodpecker_system(directory) as system, AsyncExitStack() as clients:
+    async with woodpecker_system(directory, SMALL_CACHE) as system, AsyncExitStack() as clients:
         crew = Crew(system, BATCH, directory, clients)
         await crew.start_producer()
         empty_mb = rss_mb(system.pid)
         forget_peak(system.pid)
-        await crew.ask("fill", count)
+        await crew.ask("fill", count // 4)
+        quarter_mb = peak_rss_mb(system.pid)
+        await crew.ask("fill", count - count // 4)
         filled_mb = peak_rss_mb(system.pid)
         await crew.start_hung_worker(0)
         await crew.start_workers(range(1, WORKERS))
@@ -149,5 +153,6 @@ async def _memory(directory: Path, count: int) -> Found:
                 f"{QUEUE}, one hangs, backlog of {count:,}, server's peak memory", None, " MB"
             ),
             value=peak_rss_mb(system.pid),
-            limit=f"{empty_mb:.0f} MB empty, {filled_mb:.0f} MB before the workers start",
+            limit=f"{empty_mb:.0f} MB empty, {quarter_mb:.0f} MB at a quarter of the backlog, "
+            f"{filled_mb:.0f} MB before the workers start; cache of 32 MiB",
         )

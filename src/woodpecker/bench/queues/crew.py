@@ -42,10 +42,11 @@ class System:
 
 
 @asynccontextmanager
-async def woodpecker_system(directory: Path) -> AsyncIterator[System]:
-    """Run ``woodpecker up`` with default settings on a new store in ``directory``."""
+async def woodpecker_system(directory: Path, *settings: str) -> AsyncIterator[System]:
+    """Run ``woodpecker up`` on a new store in ``directory``. Settings are ``VARIABLE=value``."""
     port = free_port()
-    argv = [sys.executable, "-m", "woodpecker", "up", "--store", str(directory / "store")]
+    argv = ["env", *settings, sys.executable, "-m", "woodpecker", "up"]
+    argv += ["--store", str(directory / "store")]
     argv += ["--port", str(port), "--kafka", "off", "--http", f"{HOST}:{free_port()}"]
     async with serving(argv, port, directory / "woodpecker.log") as process:
         address = f"{HOST}:{port}"
