@@ -1,113 +1,254 @@
-"""The pictures of the console in README.md: a service with load, looked at by Chromium for a minute.
+"""Opens every page of the console in Chromium, and saves the pictures that README.md shows.
 
-make screenshots
+    make screenshots
+    python demo/screenshots.py --all DIRECTORY    # also saves a picture of every page
+
+The service has three members with TLS and users. The run fails if a page reports an error.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import math
 import os
 import random
 import shutil
-import subprocess
 import sys
 import tempfile
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
-from playwright.async_api import Page, async_playwright
+from confluent_kafka import Consumer, Producer, ShareConsumer
+from playwright.async_api import Page, async_playwright, expect
 
-from woodpecker.app.streaming import connect
+import woodpecker as wp
+from woodpecker.app.streaming import access_of, connect
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.producer import Producer as NativeProducer
+from woodpecker.streaming.core.access import Grant, Right
+from woodpecker.testing.servers.certificates import Certificates, make_certificates
+from woodpecker.testing.servers.member import MemberNode
+from woodpecker.testing.servers.process import Host
 
 DOCS = Path(__file__).parents[1] / "docs"
 QUIET = ("--disable-gpu", "--disable-background-networking", "--disable-component-update")
-SIZE = {"width": 1120, "height": 640}
-MINUTE_S = 75  # the width of the graphs
-STEP_S = 0.05
+STEP_S = 0.1
 STATES = ("placed", "paid", "packed", "shipped")
+USER = "ann"
+# The address of each page, and a text that it shows once it has loaded.
+PAGES = {
+    "channels": "clicks",
+    "channels/orders": "customer-",
+    "channels/orders/partitions": "End offset",
+    "channels/orders/subscriptions": "billing",
+    "channels/orders/settings": "retention.ms",
+    "channels/clicks": "newest messages",
+    "channels/clicks/partitions": "of 500",
+    "channels/images/subscriptions": "images.failed",
+    "channels/images.failed": "photo-",
+    "channels/refunds": "refunds-1",
+    "groups": "thumbnails",
+    "groups/billing": "Committed offset",
+    "transactions": "refunds-1",
+    "logs": "stream.p0",
+    "logs/stream.p0": "Payload",
+    "members": "member-3",
+    "doctor": "Test the store",
+    "": "Write latency",
+}
 
 
-async def write(client: StreamingClient, name: str, rate: float) -> None:
-    """Orders, more in some seconds than in others."""
-    channel = await client.create_channel(name)
-    number, dice = 0, random.Random(name)
-    async with channel.producer() as producer:
-        while True:
-            count = 1 + int(rate * STEP_S * (1 + 0.5 * math.sin(number / rate / 4)) * dice.random())
-            await producer.send_many([order(number + each, dice) for each in range(count)])
-            number += count
-            await asyncio.sleep(STEP_S)
+@asynccontextmanager
+async def cluster(
+    directory: Path, tls: Certificates
+) -> AsyncIterator[tuple[list[MemberNode], str]]:
+    """Run three members, and provide them with the key of a user who may do everything."""
+    store = str(directory / "store")
+    async with wp.connect(store) as opened:
+        grants = [Grant(right=right) for right in Right]
+        key = await access_of(opened).add_key(USER, grants=grants, with_key=True)
+    members = []
+    async with AsyncExitStack() as stack:
+        for number in (1, 2, 3):
+            host = Host(address=f"127.0.0.{number}")
+            one = MemberNode(
+                f"member-{number}", directory, store=store, host=host, serves_kafka=True
+            )
+            one.argv += ["--console", "write", "--tls-ca", str(tls.ca_file)]
+            one.argv += ["--tls-cert", str(tls.server_certificate_file)]
+            one.argv += ["--tls-key", str(tls.server_key_file)]
+            one.spawn()
+            stack.push_async_callback(one.kill)
+            members.append(one)
+        await asyncio.gather(*(one.wait_ready() for one in members))
+        yield members, key
 
 
 def order(number: int, dice: random.Random) -> Message:
-    """One of them."""
+    """Make up an order."""
     body = {
         "order": number,
         "state": dice.choice(STATES),
         "items": dice.randint(1, 9),
         "total": dice.randint(300, 30_000) / 100,
     }
-    key = f"customer-{dice.randint(1, 400)}"
-    return Message(json.dumps(body).encode(), key=key, type="order")
+    return Message(json.dumps(body).encode(), key=f"customer-{dice.randint(1, 400)}", type="order")
+
+
+async def send_all(producer: NativeProducer, messages: list[Message]) -> None:
+    """Send messages whose keys belong to different partitions."""
+    await asyncio.gather(*map(producer.send, messages))
+
+
+async def write(channel: Channel, rate: float) -> None:
+    """Send orders at a rate that rises and falls."""
+    number, dice = 0, random.Random(channel.name)
+    async with channel.producer() as producer:
+        while True:
+            count = 1 + int(rate * STEP_S * (1 + 0.5 * math.sin(number / rate / 4)))
+            await send_all(producer, [order(number + each, dice) for each in range(count)])
+            number += count
+            await asyncio.sleep(STEP_S)
 
 
 async def subscribe(channel: Channel, name: str) -> None:
-    """Acknowledge whatever comes."""
+    """Acknowledge every message."""
     async with channel.subscribe(name) as messages:
         async for message in messages:
             await messages.ack(message)
 
 
-async def take(page: Page, address: str) -> None:
-    """Both pictures."""
+async def fill(client: StreamingClient) -> Channel:
+    """Create the channels and a queue with dead letters. Return the channel for the orders."""
+    orders = await client.create_channel("orders", partitions=12, retention_age_s=7 * 86_400)
+    await client.create_channel("refunds")
+    clicks = await client.create_channel("clicks", partitions=500)
+    dice = random.Random(0)
+    async with clicks.producer() as producer:
+        await send_all(producer, [order(number, dice) for number in range(600)])
+    images = await client.create_channel("images", partitions=2)
+    async with images.producer() as producer:
+        await send_all(producer, [Message(b"photo-%d.png" % n, key=f"{n}") for n in range(40)])
+    options = {"max_deliveries": 5, "dead_letters": "images.failed", "prefetch": 0}
+    async with images.subscribe("resize", shared=True, **options) as worker:  # type: ignore[call-overload]  # mixed types
+        for _ in range(3):
+            await worker.reject(await anext(worker))
+        await worker.nack(await anext(worker), delay_s=3600)
+    return orders
+
+
+async def use_kafka(address: str, key: str, tls: Certificates) -> None:
+    """Keep a transaction open, and read in a group of each protocol."""
+    settings = {
+        "bootstrap.servers": address,
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(tls.ca_file),
+        "sasl.mechanism": "SCRAM-SHA-256",
+        "sasl.username": USER,
+        "sasl.password": key.rpartition(":")[2],
+    }
+    producer = Producer(
+        {**settings, "transactional.id": "refunds-1", "transaction.timeout.ms": 600_000}
+    )
+    await asyncio.to_thread(producer.init_transactions, 60)
+    producer.begin_transaction()
+    producer.produce("refunds", b"not committed yet")
+    consumers = []
+    for name, protocol in (("billing", "classic"), ("search", "consumer")):
+        own = {"group.id": name, "client.id": f"{name}-1", "group.protocol": protocol}
+        consumers.append(Consumer({**settings, **own, "auto.offset.reset": "earliest"}))
+        consumers[-1].subscribe(["orders"])
+    worker = ShareConsumer({**settings, "group.id": "thumbnails"})
+    worker.subscribe(["images"])
+    while True:
+        for consumer in consumers:
+            consumer.consume(500, 0)
+        worker.poll(0)
+        await asyncio.sleep(0.5)
+
+
+async def visit(page: Page, address: str, key: str, directory: Path) -> None:
+    """Log in and open every page and dialog. Leave the overview open."""
+
+    async def save(name: str, text: str) -> None:
+        await expect(page.locator("main")).to_contain_text(text, timeout=60_000)
+        await expect(page.get_by_text("Loading …")).to_have_count(0, timeout=60_000)
+        await page.screenshot(path=directory / f"{name}.png")
+        if problems := await page.get_by_role("alert").all_inner_texts():
+            raise RuntimeError(f"the page {name} reports {problems}")
+
     await page.goto(f"http://{address}/")
-    await asyncio.sleep(MINUTE_S)
+    await save("login", "Log in")
+    await page.get_by_label("User").fill(USER)
+    await page.get_by_label("Key").fill(key.rpartition(":")[2])
+    await page.keyboard.press("Enter")
+    await expect(page.locator("h1")).to_have_text("Overview", timeout=60_000)
+    await page.goto(f"http://{address}/#/channels/orders")
+    await page.get_by_label("Payload contains").fill('"order": 7,')
+    await page.keyboard.press("Enter")
+    await save("search", "Reached the end of all 12 partitions")
+    await page.get_by_role("button", name="Send a message").click()
+    await page.get_by_label("Message payload").fill('{"order": 0, "state": "test"}')
+    await page.get_by_role("button", name="Send", exact=True).click()
+    await save("send", "Sent to partition")
+    for path, text in PAGES.items():
+        await page.goto(f"http://{address}/#/{path}")
+        await save(path.replace("/", "-") or "overview", text)
+
+
+async def take_for_readme(page: Page, address: str) -> None:
+    """Save the overview, which is open, and the live tail."""
+    await page.set_viewport_size({"width": 1320, "height": 680})
+    await asyncio.sleep(1)
     await page.screenshot(path=DOCS / "console-overview.png")
     await page.goto(f"http://{address}/#/channels/orders")
     await page.get_by_role("button", name="Live").click()
+    await expect(page.locator(".messages")).to_be_visible(timeout=60_000)
     await asyncio.sleep(4)
     await page.screenshot(path=DOCS / "console-channel.png")
 
 
-async def look(browser_path: str, service: str, address: str) -> None:
-    """Write and read channels of ``service``, and take the pictures at ``address`` meanwhile."""
-    async with connect(service) as client, async_playwright() as playwright:
-        work = [
-            asyncio.ensure_future(write(client, name, rate))
-            for name, rate in (("orders", 900), ("payments", 300), ("shipments", 120))
-        ]
-        await asyncio.sleep(2)
-        orders = await client.open_channel("orders")
-        work += [asyncio.ensure_future(subscribe(orders, name)) for name in ("mail", "billing")]
+async def look(browser_path: str, directory: Path, pictures: Path) -> None:
+    """Start the service, put it to work, and take the pictures."""
+    tls = make_certificates(directory / "certificates")
+    files = {"tls_cert": tls.client_certificate_file, "tls_key": tls.client_key_file}
+    async with (
+        cluster(directory, tls) as ((first, *_), key),
+        connect(first.channels, key=key, tls_ca=tls.ca_file, **files) as client,  # type: ignore[arg-type]  # both are paths
+        async_playwright() as playwright,
+        asyncio.TaskGroup() as tasks,
+    ):
+        orders = await fill(client)
+        jobs = (write(orders, 200), subscribe(orders, "mail"), use_kafka(first.kafka, key, tls))
+        work = [tasks.create_task(job) for job in jobs]
         browser = await playwright.chromium.launch(executable_path=browser_path, args=list(QUIET))
-        page = await browser.new_page(viewport=SIZE, device_scale_factor=1.5)  # type: ignore[arg-type]
-        await take(page, address)
+        page = await browser.new_page(viewport={"width": 1400, "height": 800})
+        errors: list[str] = []
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        await visit(page, first.http, key, pictures)
+        await take_for_readme(page, first.http)
         await browser.close()
         for task in work:
             task.cancel()
-        await asyncio.gather(*work, return_exceptions=True)
+    if errors:
+        sys.exit("\n".join(errors))
 
 
 def main() -> None:
-    """Start the service, look at it, end it."""
+    """Parse the command line and run."""
+    parser = argparse.ArgumentParser(description="Take pictures of the console.")
+    parser.add_argument("--all", type=Path, metavar="DIRECTORY", help="save every page here")
+    wanted = parser.parse_args().all
     browser_path = os.environ.get("CHROMIUM") or shutil.which("chromium")
     if browser_path is None:
-        sys.exit("no browser: apt-get install chromium fonts-inter, or let CHROMIUM name one")
-    with tempfile.TemporaryDirectory(prefix="shop-") as store:
-        command = [sys.executable, "-m", "woodpecker", "--store", store, "up", "--json"]
-        command += ["--port", "0", "--http", "127.0.0.1:0"]
-        service = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        assert service.stdout is not None
-        try:
-            ready = json.loads(service.stdout.readline())
-            asyncio.run(look(browser_path, ready["address"], ready["http"]))
-        finally:
-            service.terminate()
-            service.wait()
+        sys.exit("no browser found: apt-get install chromium fonts-inter, or set CHROMIUM")
+    with tempfile.TemporaryDirectory(prefix="shop-") as directory:
+        asyncio.run(look(browser_path, Path(directory), wanted or Path(directory)))
 
 
 if __name__ == "__main__":

@@ -84,11 +84,13 @@ class Secured:
                 final.check(bytes(last.auth_bytes).decode())
             yield broker
 
-    async def http(self, user, path, method="GET"):
+    async def http(self, user, path, method="GET", body=None):
         """Status and body of a route. ``user`` may also be a whole credential."""
         credential = b64encode(self.keys.get(user, user).encode()).decode()
         headers = {"Authorization": f"Basic {credential}"} if user else {}
-        return (await ask(self.process, f"/api/v1{path}", method=method, headers=headers))[:2]
+        return (
+            await ask(self.process, f"/api/v1{path}", method=method, headers=headers, body=body)
+        )[:2]
 
     async def cli(self, *words, store=None):
         """The result of a command that runs in this process."""

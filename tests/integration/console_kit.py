@@ -44,13 +44,21 @@ async def fill(service: Serving) -> None:
 
 
 async def ask(
-    service: Serving, path: str, *, method: str = "GET", headers: dict[str, str] | None = None
+    service: Serving,
+    path: str,
+    *,
+    method: str = "GET",
+    headers: dict[str, str] | None = None,
+    body: object = None,
 ) -> tuple[int, Any, dict[str, str]]:
     """Status, JSON (or text) and headers of a path."""
     url = f"http://{service.http}{path}"
 
     def get() -> tuple[int, Any, dict[str, str]]:
         request = urllib.request.Request(url, method=method, headers=headers or {})
+        if body is not None:
+            request.data = json.dumps(body).encode()
+            request.add_header("Content-Type", "application/json")
         try:
             with urllib.request.urlopen(request, timeout=40) as reply:
                 return reply.status, reply.read(), dict(reply.headers)
@@ -58,9 +66,9 @@ async def ask(
             with error:
                 return error.code, error.read(), dict(error.headers)
 
-    status, body, found = await asyncio.to_thread(get)
+    status, data, found = await asyncio.to_thread(get)
     is_json = found.get("Content-Type") == "application/json"
-    return status, json.loads(body) if is_json else body.decode(), found
+    return status, json.loads(data) if is_json else data.decode(), found
 
 
 async def api(service: Serving, path: str) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import os
 import threading
 from base64 import b64encode
 from pathlib import Path
@@ -63,7 +64,8 @@ async def test_every_route_answers_as_documented(service):
     paths = [
         "/overview", "/members", "/groups", "/channels", "/channels/orders", "/channels/orders/messages",
         "/channels/hostile/messages", "/channels/orders/subscriptions", "/logs",
-        "/logs/stream.p0", "/logs/stream.p0/entries", "/transactions",
+        "/logs/stream.p0", "/logs/stream.p0/entries", "/transactions", "/history",
+        "/channels/orders/partitions",
     ]  # fmt: skip
     for path in paths:
         _check(path, await api(service, path))
@@ -107,6 +109,34 @@ async def test_each_partition_has_its_messages_and_its_subscriptions(service):
     lags = (await api(service, "/channels/parted/subscriptions"))["subscriptions"]
     assert [each["partition"] for each in lags] == [0, 1, 2]
     assert sum(each["lag"]["messages"] for each in lags) == 29
+    assert f"[{os.getpid()}]@" in lags[0]["holder"]
+    last = parts[2]["messages"][0]
+    path = f"/channels/parted/messages?key={last['key']}"
+    page = await api(service, path)
+    while not page["messages"] and not page["is_end"]:
+        page = await api(service, f"{path}&from={page['next']}")
+    assert page["messages"] == [last]
+    rows = (await api(service, "/channels/parted/partitions?first=1"))["partitions"]
+    assert [(row["partition"], row["leader"]) for row in rows] == [
+        (1, "standalone"),
+        (2, "standalone"),
+    ]
+    assert all(row["stored_bytes"] > 0 for row in rows)
+
+
+async def test_the_history_is_recorded_without_visitors(service):
+    async with asyncio.timeout(60):
+        while not (samples := (await api(service, "/history"))["samples"]):
+            await asyncio.sleep(0.2)
+    assert samples[0]["at_ms"] > 0
+
+
+async def test_a_read_only_console_sends_nothing(service):
+    path = "/api/v1/channels/orders/messages"
+    status, found, _ = await ask(service, path, method="POST", body={"payload": "x"})
+    assert (status, found["error"]["code"]) == (409, "conflict")
+    for body in (None, {}, {"payload": 1}, {"payload": "\ud800"}, {"payload": "", "partition": -1}):
+        assert (await ask(service, path, method="POST", body=body))[0] == 400, body
 
 
 async def test_lag_counts_what_is_not_acknowledged(service):
@@ -143,7 +173,7 @@ async def test_a_console_that_only_reads_tells_the_command_and_changes_nothing(s
     status, found, _ = await ask(service, path, method="POST")
     assert (status, found["may_change"], found["is_done"]) == (200, False, False)
     assert found["command"] == "woodpecker subscription reset orders mail latest"
-    assert found["effect"].startswith("0 messages come again and 40 are skipped.")
+    assert found["effect"].startswith("This will redeliver 0 messages and skip 40.")
     _check("/channels/orders/subscriptions/mail/reset", found, "post")
     status, found, _ = await ask(service, f"{path}&confirm=mail", method="POST")
     assert (status, found["error"]["code"]) == (409, "conflict")

@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 from playwright.sync_api import Browser, Page, expect
 from tests.integration.browser_kit import chromium, done, running, watched
 from tests.integration.cluster_kit import command
-from tests.integration.console_kit import HOSTILE, fill
+from tests.integration.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import Serving, up
 
 from woodpecker.app.streaming import connect
@@ -22,6 +22,7 @@ PAGES = {
     "channels/orders": "orders",
     "channels/hostile": "hostile",
     "channels/orders/subscriptions": "orders",
+    "channels/orders/partitions": "orders",
     "logs": "Logs",
     "logs/stream.p0": "stream.p0",
     "members": "Members",
@@ -54,7 +55,7 @@ def service(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Itera
 def _open(page: Page, service: Serving, path: str) -> None:
     page.goto(f"http://{service.http}/#/{path}")
     expect(page.locator("h1")).to_have_text(PAGES.get(path, path.rpartition("/")[2]))
-    expect(page.get_by_text("Reading …")).to_have_count(0)
+    expect(page.get_by_text("Loading …")).to_have_count(0)
 
 
 @pytest.mark.parametrize("path", PAGES)
@@ -85,7 +86,8 @@ def test_what_users_wrote_stays_text(browser: Browser, service: Serving) -> None
         assert "⟨U+202E⟩gnp.exe" in page.locator("main").inner_text()
         assert page.locator("main img, main script, main iframe").count() == 0
         assert "hostile" in page.title()
-        _open(page, service, "channels/orders")  # its attribute is markup
+        page.goto(f"http://{service.http}/#/channels/orders/settings")
+        expect(page.locator("main")).to_contain_text(HOSTILE[0], timeout=20_000)
         assert page.locator("main img").count() == 0
 
 
@@ -93,13 +95,13 @@ def test_messages_by_keyboard(browser: Browser, service: Serving) -> None:
     """To the search for a key, the message, its payload; nothing needs a mouse."""
     with watched(browser) as page:
         _open(page, service, "channels/orders")
-        page.get_by_label("Key").focus()
+        page.get_by_label("Key", exact=True).focus()
         page.keyboard.type("k3")
         page.keyboard.press("Enter")
         rows = page.locator(".messages li")
         expect(rows).to_have_count(10)
         expect(rows.first).to_contain_text('"order": 48')
-        page.get_by_label("text").focus()
+        page.get_by_role("radio", name="text").focus()
         page.keyboard.press("ArrowRight")  # as JSON
         page.keyboard.press("Tab")
         page.keyboard.press("Enter")
@@ -112,16 +114,16 @@ def test_a_subscription_is_reset_once_its_name_is_typed(browser: Browser, servic
         row = page.get_by_role("row", name="mail")
         expect(row).to_contain_text("40")
         page.get_by_role("button", name="Reset").click()
-        page.get_by_label("Go on from").fill("earliest")
+        page.get_by_label("New position").fill("earliest")
         page.keyboard.press("Enter")
         dialog = page.get_by_role("dialog")
-        expect(dialog).to_contain_text("10 messages come again and 0 are skipped", timeout=20_000)
+        expect(dialog).to_contain_text("redeliver 10 messages and skip 0", timeout=20_000)
         expect(dialog).to_contain_text("woodpecker subscription reset orders mail earliest")
         do_it = dialog.get_by_role("button", name="Reset", exact=True)
         expect(do_it).to_be_disabled()
-        page.get_by_label("to do it").fill("mail")
+        page.get_by_label("to confirm").fill("mail")
         do_it.click()
-        expect(dialog).to_contain_text("goes on from seq", timeout=30_000)
+        expect(dialog).to_contain_text("continues from seq", timeout=30_000)
         page.get_by_role("button", name="Done").click()
         expect(row).to_contain_text("50", timeout=20_000)
 
@@ -147,9 +149,10 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
     done(work)
     with watched(browser) as page:
         page.goto(f"http://{service.http}/#/channels/jobs/subscriptions")
-        rows = page.get_by_role("region", name="Shared subscriptions").get_by_role("row")
+        page.get_by_label("Show each partition").check()
+        rows = page.get_by_role("region", name="Queues").get_by_role("row")
         expect(rows.first).to_have_text(
-            "SubscriptionPartitionWaitingRunningDelayedDeadWorkersDead lettersSettings",
+            "QueuePartitionWaitingRunningDelayedDeadWorkersDead lettersSettings",
             timeout=20_000,
         )
         cells = [
@@ -178,13 +181,13 @@ def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
         expect(row).to_contain_text("30")
         row.get_by_role("button", name="Reset").click()
         dialog = page.get_by_role("dialog")
-        dialog.get_by_label("Go on from").fill("latest")
+        dialog.get_by_label("New position").fill("latest")
         page.keyboard.press("Enter")
-        expect(dialog).to_contain_text("0 messages come again and 30 are skipped", timeout=20_000)
+        expect(dialog).to_contain_text("redeliver 0 messages and skip 30", timeout=20_000)
         expect(dialog).to_contain_text("woodpecker group reset billing orders latest")
-        dialog.get_by_label("to do it").fill("billing")
+        dialog.get_by_label("to confirm").fill("billing")
         dialog.get_by_role("button", name="Reset", exact=True).click()
-        expect(dialog).to_contain_text("goes on from offset 50", timeout=30_000)
+        expect(dialog).to_contain_text("continues from offset 50", timeout=30_000)
 
 
 def test_an_open_transaction_is_shown_and_its_message_only_after_the_commit(
@@ -199,9 +202,37 @@ def test_an_open_transaction_is_shown_and_its_message_only_after_the_commit(
         _open(page, service, "channels/refunds")
         expect(page.get_by_role("row", name="refunds-1")).to_contain_text("Ongoing", timeout=20_000)
         expect(page.get_by_text("a refund")).to_have_count(0)
+        page.get_by_label("Payload contains").fill("refund")
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("status")).to_contain_text("open transaction hides", timeout=20_000)
         producer.commit_transaction(60)
         page.reload()
         expect(page.get_by_text("a refund")).to_be_visible(timeout=20_000)
+
+
+def test_partitions_are_listed_searched_and_counted_as_one_channel(
+    browser: Browser, service: Serving
+) -> None:
+    async def work() -> None:
+        async with connect([service.address]) as client:
+            await client.create_channel("wide", partitions=12)
+        path, body = "/api/v1/channels/wide/messages", {"payload": "a needle", "partition": 11}
+        status, sent, _ = await ask(service, path, method="POST", body=body)
+        assert (status, sent["partition"]) == (200, 11)
+        overview = await api(service, "/overview")
+        assert overview["channels"] <= len((await api(service, "/channels"))["channels"])
+
+    done(work)
+    with watched(browser) as page:
+        _open(page, service, "channels/wide")
+        page.get_by_label("Payload contains").fill("needle")
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("status")).to_contain_text("end of all 12", timeout=20_000)
+        expect(page.locator(".messages li")).to_have_count(1)
+        page.get_by_role("link", name="Partitions").click()
+        rows = page.get_by_role("region", name="Partition list").locator("tbody tr")
+        expect(rows.locator("td:first-child")).to_have_text([*map(str, range(12))], timeout=20_000)
+        expect(rows.last.locator("td")).to_contain_text(["11", "standalone", "0", "1"])
 
 
 def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
@@ -222,9 +253,9 @@ def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
     with watched(browser) as page:
         _open(page, service, "channels/busy")
         page.get_by_role("button", name="Live").click()
-        expect(page.get_by_text("Nothing has come yet.")).to_be_visible()
+        expect(page.get_by_text("Waiting for new messages")).to_be_visible()
         with running(load):
-            expect(page.locator(".live")).to_contain_text("too fast to be shown", timeout=30_000)
+            expect(page.locator(".live")).to_contain_text("skipped to keep up", timeout=30_000)
             assert page.locator(".messages li").count() <= 100
             page.get_by_role("button", name="Pause").click()
         expect(page.locator(".live")).to_contain_text("Paused")

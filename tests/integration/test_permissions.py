@@ -682,6 +682,16 @@ def http(path, method="GET", *, shows=""):
     return attempt
 
 
+async def send_message(service, user):
+    name = service.fresh("pay.sent")
+    async with service.client() as client:
+        await client.create_channel(name)
+    path = f"/channels/{name}/messages"
+    status, body = await service.http(user or "", path, "POST", body={"payload": "a test"})
+    assert status in (200, 401, 403, 404), body
+    return status == 200
+
+
 async def tail(service, user):
     """The body never ends, so only the status is read."""
     host, port = service.process.http.split(":")
@@ -701,6 +711,9 @@ HTTP = {
     "/channels": (ANY_GRANT, http("/channels", shows=TOPIC)),
     "/channels/{name}": (READ, http(CHANNEL)),
     "/channels/{name}/messages": (READ, http(f"{CHANNEL}/messages")),
+    "/channels/{name}/messages to send": (WRITE, send_message),
+    "/channels/{name}/partitions": (READ, http(f"{CHANNEL}/partitions", shows="'first_offset': 0")),
+    "/history": (OPERATE, http("/history")),
     "/channels/{name}/tail": (READ, tail),
     "/channels/{name}/subscriptions": (READ, http(f"{CHANNEL}/subscriptions")),
     "/channels/{name}/subscriptions/{subscription}/reset": (

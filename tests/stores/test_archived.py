@@ -14,7 +14,7 @@ from tests.stores.offsets.contents import ports_of
 
 from woodpecker.codec.kafka_records import unpack
 from woodpecker.kafka.ports import Refused
-from woodpecker.server.console import messages as console
+from woodpecker.server.console import search as console
 from woodpecker.server.console.asked import Reading
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import socket
+import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from woodpecker.app.dialing import (
     HOW_TO_GET_GRPC,
@@ -66,7 +69,19 @@ def connect(
         key_file=key_file,
     )
     given = service_addresses(addresses)
+    name = name or _default_name()
     runtime = runtime or SystemRuntime()
     return StreamingClient(
         make_dialer(runtime, access), given, timeout_s=timeout_s, name=name, runtime=runtime
     )
+
+
+def _default_name() -> str:
+    """Name this process so that an operator can find it, such as ``billing.py[4711]@web-3``."""
+    script = Path(sys.argv[0] if sys.argv else "")
+    program = script.parent.name if script.name == "__main__.py" else script.name
+    if not program or program.startswith("-"):
+        program = "python"
+    name = f"{program[:24]}[{os.getpid()}]@{socket.gethostname().partition('.')[0][:28]}"
+    # A file name need not be valid UTF-8, but a name on the wire must be.
+    return name.encode(errors="replace").decode()

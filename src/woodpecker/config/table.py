@@ -146,6 +146,11 @@ _STREAMING = (
         bounds="read, write",
     ),
     Setting(
+        name="streaming.console_hosts",
+        text="host names under which a reverse proxy may serve the console",
+        bounds="NAME,NAME",
+    ),
+    Setting(
         name="streaming.kafka",
         text="the address for Kafka clients; the advertised address follows =",
         bounds="HOST:PORT, HOST:PORT=HOST:PORT, off",

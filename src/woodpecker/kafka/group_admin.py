@@ -220,6 +220,13 @@ class GroupAdmin(Admin):
             found = {place: min(max(offset, begins[place]), ends[place]) for place in places}
         return {place: ends[place] if at < 0 else at for place, at in found.items()}
 
+    async def bounds(self, topic: str) -> dict[int, tuple[int, int]]:
+        """Return the first offset and the end offset of each partition of a topic."""
+        leaders = await self._leaders([topic])
+        firsts = await self._offsets(list(leaders), EARLIEST, leaders)
+        ends = await self._offsets(list(leaders), LATEST, leaders)
+        return {place[1]: (firsts[place], ends[place]) for place in leaders}
+
     async def delete(self, group: str) -> None:
         """Delete a group with its offsets. Raises: NotFound, or Conflict if it has members."""
         home = await self._home(group)

@@ -26,6 +26,7 @@ GIVEN = {
     "streaming.listen": "127.0.0.1:7301",
     "streaming.http": "127.0.0.1:7302",
     "streaming.console": "write",
+    "streaming.console_hosts": "ops.example.com",
     "streaming.kafka": "inner@127.0.0.1:9093,outer@127.0.0.1:9094=kafka.example:9092",
     "streaming.client_certificates": "off",
     "streaming.kafka_auto_create": "off",

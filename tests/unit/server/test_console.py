@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import Load, NodeRecord
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.attention import needs_of, survival_of
+from woodpecker.server.console.history import KEPT_SAMPLES, Recorder
+from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.frames import PchannelStatus
@@ -24,7 +30,7 @@ def test_names_that_nobody_else_can_point_here_are_let_in(host: str) -> None:
 
 @pytest.mark.parametrize("host", ["", "evil.example", "localhost.evil.example", "[", "1.2.3.4.5"])
 def test_other_names_are_not(host: str) -> None:
-    assert "reached by an address" in origin_check.why_not("GET", {"host": host})
+    assert "--console-hosts" in origin_check.why_not("GET", {"host": host})
 
 
 def test_links_from_elsewhere_lead_here_but_nothing_else_does() -> None:
@@ -32,6 +38,40 @@ def test_links_from_elsewhere_lead_here_but_nothing_else_does() -> None:
     assert origin_check.why_not("GET", {**headers, "sec-fetch-mode": "navigate"}) == ""
     assert origin_check.why_not("POST", {**headers, "sec-fetch-mode": "navigate"})
     assert origin_check.why_not("GET", headers)
+
+
+def test_an_allowed_host_name_admits_only_its_own_pages():
+    hosts = origin_check.parse_hosts(" Ops.Example.com, b.example,")
+    own = {"host": "ops.example.com:8443", "origin": "https://ops.example.com:8443"}
+    assert origin_check.why_not("POST", own, hosts) == ""
+    assert origin_check.why_not("POST", own)
+    assert origin_check.why_not("POST", {**own, "origin": "https://b.example"}, hosts)
+    assert origin_check.why_not("POST", {**own, "origin": "https://["}, hosts)
+    assert origin_check.why_not("GET", {"host": "x.ops.example.com"}, hosts)
+
+
+@pytest.mark.parametrize("text", ["*", "*.example.com", "https://a.example", "a.example:80", "a b"])
+def test_only_plain_host_names_can_be_allowed(text):
+    with pytest.raises(InvalidRequest, match="is not a host name"):
+        origin_check.parse_hosts(text)
+
+
+async def test_a_console_that_other_machines_reach_is_never_open_to_all():
+    policy = SimpleNamespace(is_open=True)
+    assert await Authenticator(lambda: policy, SystemRuntime()).greet("") is None
+    with pytest.raises(AccessDenied, match="has no login"):
+        await Authenticator(lambda: policy, SystemRuntime(), is_remote=True).greet("")
+
+
+def test_the_history_is_bounded_and_has_gaps_where_nothing_was_measured():
+    recorder = Recorder()
+    for at_ms in range(2 * KEPT_SAMPLES):
+        recorder.add(at_ms, _state(), [(1.0, 5), (3.0, 5), (-1, 5)])
+    recorder.add(10_000, None, [(1.0, 5), (3.0, 15), (-1, 15)])
+    *_, idle, last = recorder.samples
+    assert len(recorder.samples) == KEPT_SAMPLES
+    assert (idle.messages_s, idle.ack_p50_ms) == (0, None)
+    assert (last.messages_s, last.ack_p50_ms, last.ack_p99_ms) == (None, 2.0, 2.98)
 
 
 def _node(name: str, **facts: object) -> NodeInfo:
@@ -65,8 +105,8 @@ def test_problems_come_first_with_the_command_that_helps() -> None:
         _state(_node("a", draining=True), _node("b", is_alive=False), pchannels=(waiting,)), [full]
     )
     assert [need.level for need in found] == ["problem", "problem", "notice", "notice"]
-    assert found[0].text == "Channels on p1 cannot be used now: waiting for node b."
-    assert "refuses blocks" in found[1].text
+    assert found[0].text == "Channels on p1 are unavailable: waiting for node b."
+    assert "is full" in found[1].text
     assert {need.command for need in found[2:]} == {
         "woodpecker node cancel-drain a", "woodpecker node forget b",
     }  # fmt: skip
@@ -79,10 +119,10 @@ def test_the_weakest_segment_says_what_a_message_survives() -> None:
     assert (alone.process_dies, alone.disk_lost) == ("yes", "no")
     mixed = survival_of([Kind.QUORUM, Kind.FILE], in_bucket=True)
     assert mixed is not None
-    assert mixed.disk_lost == "only what is sealed into the bucket"
+    assert mixed.disk_lost == "only once it is uploaded to the bucket"
     bucket = survival_of([Kind.OBJECT], in_bucket=True)
     assert bucket is not None
-    assert (bucket.disk_lost, bucket.zone_lost) == ("yes", "as the bucket promises")
+    assert (bucket.disk_lost, bucket.zone_lost) == ("yes", "if the bucket survives it")
 
 
 def test_a_directory_is_never_safer_than_its_disk():

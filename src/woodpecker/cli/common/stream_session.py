@@ -40,7 +40,6 @@ def with_streaming(
         async with connect(
             addresses,
             timeout_s=TIMEOUT_S if timeout_s is None else timeout_s,
-            name="command",
             secret=access.secret or None,
             tls_ca=access.tls_ca,
             tls_cert=access.tls_cert,

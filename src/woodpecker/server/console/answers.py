@@ -1,7 +1,7 @@
-"""What /api/v1 answers, as JSON. Members are never renamed or removed; new ones have a default.
+"""The JSON responses of /api/v1. Fields are never renamed or removed, and new ones have a default.
 
-Sizes end in ``_bytes``, times in ``_ms`` (since 1970, or a span) or ``_us``. Positions are text that ``from`` takes:
-``seq`` or ``seq.index``.
+Sizes end in ``_bytes``, and times and durations in ``_ms`` or ``_us``. A position is the text ``seq`` or
+``seq.index``, which the parameter ``from`` accepts.
 """
 
 from __future__ import annotations
@@ -10,24 +10,24 @@ import msgspec
 
 
 class Answer(msgspec.Struct, kw_only=True):
-    """All members are always there."""
+    """A response in which all fields are always present."""
 
 
 class Problem(Answer):
-    """What went wrong: ``code`` as in the manual's page on the command line."""
+    """An error. The codes are those of the command line."""
 
     code: str
     message: str
 
 
 class Error(Answer):
-    """Every answer with a status of 400 and above."""
+    """The body of every response with a status of 400 or above."""
 
     error: Problem
 
 
 class Login(Answer):
-    """Show ``token`` as ``Authorization: Bearer TOKEN``; it ends after 12 hours."""
+    """A token for the header ``Authorization: Bearer TOKEN``. It expires after 12 hours."""
 
     token: str
 
@@ -36,7 +36,7 @@ class Login(Answer):
 
 
 class Need(Answer):
-    """Something that a person should know. ``command`` mends it, or shows more."""
+    """A problem or a notice for the operator. ``command`` fixes it or shows details."""
 
     level: str  # problem, notice
     text: str
@@ -44,7 +44,7 @@ class Need(Answer):
 
 
 class Survival(Answer):
-    """What an acknowledged message survives now: ``yes``, ``no``, or under which condition."""
+    """Whether an acknowledged message survives each failure: ``yes``, ``no``, or a condition."""
 
     modes: list[str]
     process_dies: str
@@ -54,9 +54,10 @@ class Survival(Answer):
 
 
 class Counters(Answer):
-    """Of this process since it started: take the difference of two answers.
+    """Totals since this process started. Subtract two responses to get a rate.
 
-    ``ack_ms``: how many batches were acknowledged within so many milliseconds, as pairs; -1: any time.
+    ``ack_ms`` is a cumulative histogram of acknowledged batches, as pairs of an upper bound and a count.
+    The last bound is -1, which means no bound.
     """
 
     at_ms: int
@@ -67,9 +68,10 @@ class Counters(Answer):
 
 
 class Overview(Answer):
-    """The service at a glance. ``has_service`` False: these are pages on a store alone.
+    """A summary of the service. ``has_service`` is false if the console shows only a store.
 
-    ``cost_per_month``: dollars for the present rate of requests at S3's prices, or null if they are free.
+    ``channels`` counts each channel once, and ``partitions`` counts all their partitions.
+    ``cost_per_month`` is in dollars, for the present rate of requests at S3's prices. It is null if requests are free.
     """
 
     version: str
@@ -90,10 +92,11 @@ class Overview(Answer):
     delivered_s: int = 0
     cost_per_month: float | None = None
     max_cost_per_month: int | None = None
+    partitions: int = 0
 
 
 class Member(Answer):
-    """One process that serves channels. ``state``: active, draining, frozen, gone."""
+    """A process that serves channels. ``state`` is active, draining, frozen or gone."""
 
     name: str
     state: str
@@ -109,7 +112,7 @@ class Member(Answer):
 
 
 class Journal(Answer):
-    """One LogStore node."""
+    """A LogStore node."""
 
     name: str
     state: str
@@ -123,7 +126,7 @@ class Journal(Answer):
 
 
 class Pchannel(Answer):
-    """A log that carries channels, and which member has it."""
+    """A log that carries channels, and the member that leads it."""
 
     name: str
     log: str
@@ -137,7 +140,7 @@ class Pchannel(Answer):
 
 
 class Members(Answer):
-    """Everybody who takes part."""
+    """The members, journals and logs of the service."""
 
     coordinator: str
     epoch: int
@@ -150,7 +153,7 @@ class Members(Answer):
 
 
 class Channel(Answer):
-    """One channel. ``retention_age_s`` and ``retention_bytes`` are None if there is no such limit."""
+    """A channel. ``retention_age_s`` and ``retention_bytes`` are null if there is no such limit."""
 
     name: str
     id: int
@@ -163,17 +166,26 @@ class Channel(Answer):
 
 
 class Channels(Answer):
-    """By name; ``more``: ask again with ``after`` the last one."""
+    """Channels by name. If ``more`` is true, pass the last name as ``after`` to get the next page."""
 
     channels: list[Channel]
     more: bool
 
 
-class ChannelDetail(Answer):
-    """One channel, with the member that serves it and where its next message will be: in the partition asked for.
+class Setting(Answer):
+    """A topic setting, under Kafka's name."""
 
-    ``not_enforced`` maps each Kafka setting of the channel that has no effect to the reason.
-    ``stored_bytes`` is the size of the messages that the partition keeps, and ``archived_bytes`` the part in its archive.
+    name: str
+    value: str
+    is_default: bool
+
+
+class ChannelDetail(Answer):
+    """A channel with its settings, and the state of the requested partition.
+
+    ``member`` leads that partition, and ``tail`` is the position of its next message. ``stored_bytes`` is
+    the size of its messages, of which ``archived_bytes`` are in the archive. ``bytes_s`` and ``lag_ms``
+    describe its whole log. ``not_enforced`` maps each Kafka setting that has no effect to the reason.
     """
 
     channel: Channel
@@ -184,18 +196,22 @@ class ChannelDetail(Answer):
     not_enforced: dict[str, str]
     stored_bytes: int
     archived_bytes: int
+    settings: list[Setting] = []
+    may_change: bool = False
 
 
 class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """As ``woodpecker consume --format jsonl`` prints it, with its size.
+    """A message, as ``woodpecker consume --format jsonl`` prints it, with its size and Kafka offset.
 
-    Bytes that are no UTF-8 stand in the member with ``_base64``. A payload that was cut is shorter than ``size_bytes``.
+    Bytes that are not valid UTF-8 are in the field that ends in ``_base64``. A truncated payload is
+    shorter than ``size_bytes``. A missing ``partition`` means 0.
     """
 
     place: str
     tick: int
     size_bytes: int
     partition: int = 0
+    offset: int | None = None
     type: str = ""
     key: str | None = None
     key_base64: str | None = None
@@ -206,21 +222,27 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class Messages(Answer):
-    """In their order. ``next``: give it as ``from`` to go on; ``is_end``: there were no more.
+    """A page of messages. While ``is_end`` is false, pass ``next`` as ``from`` to continue.
 
-    ``older``: give it as ``before`` for what lies before them; "": nothing does.
+    Pass ``older`` as ``before`` to get the previous page of a partition. It is empty if there is none.
+    A search reports how many messages it ``searched``, and lists in ``open_transactions`` the partitions
+    whose newest messages it could not see. The newest messages of all partitions have no ``next``, and
+    ``unread_partitions`` lists the partitions that could not be read in time.
     """
 
     messages: list[Message]
     next: str
     older: str
     is_end: bool
+    searched: int | None = None
+    open_transactions: list[int] = []
+    unread_partitions: list[int] = []
 
 
 class Tail(Answer):
-    """One event of the live tail: the newest messages since the last one.
+    """An event of the live tail, with the newest messages since the previous event.
 
-    ``count``, ``size_bytes``: all that came; ``left_out``: those of them that are not among ``messages``.
+    ``count`` and ``size_bytes`` cover all new messages. ``left_out`` of them are not in ``messages``.
     """
 
     messages: list[Message]
@@ -230,7 +252,7 @@ class Tail(Answer):
 
 
 class Lag(Answer):
-    """What a subscription has before it. ``is_exact`` False: there is more than was counted in time."""
+    """The backlog of a subscription. If ``is_exact`` is false, counting timed out and the backlog is larger."""
 
     messages: int
     size_bytes: int
@@ -257,7 +279,10 @@ class Queue(Answer):
 
 
 class Subscription(Answer):
-    """One subscription in one partition; all below ``place`` is acknowledged. ``lag`` None: it could not be counted, see ``trouble``."""
+    """A subscription in one partition. Everything before ``place`` is acknowledged.
+
+    ``holder`` is the client that opened it last. If ``lag`` is null, ``trouble`` says why.
+    """
 
     name: str
     partition: int
@@ -270,7 +295,7 @@ class Subscription(Answer):
 
 
 class Subscriptions(Answer):
-    """Of one channel, by name. ``queues`` has each shared subscription, summed over its partitions."""
+    """The subscriptions of a channel. ``queues`` sums each shared one over its partitions."""
 
     channel: str
     subscriptions: list[Subscription]
@@ -278,17 +303,24 @@ class Subscriptions(Answer):
 
 
 class GroupPartition(Answer):
-    """How far a group is in one partition of a topic; ``offset``: the next one it reads, or -1 without a commit."""
+    """A group's progress in one partition. ``messages`` is its lag, and ``member`` reads it.
+
+    ``offset`` is the committed offset, or -1 if there is none.
+    """
 
     topic: str
     partition: int
     offset: int
     end: int
     messages: int
+    member: str = ""
 
 
 class Group(Answer):
-    """A group of Kafka's consumers. ``messages``: before it, in all partitions; ``age_ms``: of the first of them."""
+    """A Kafka group. ``protocol`` is classic, consumer or share.
+
+    ``messages`` is its lag over all partitions, and ``age_ms`` is the age of the oldest unread message.
+    """
 
     name: str
     state: str
@@ -296,10 +328,11 @@ class Group(Answer):
     messages: int
     age_ms: int | None
     partitions: list[GroupPartition]
+    protocol: str = ""
 
 
 class Groups(Answer):
-    """By name. ``is_served`` False: Kafka's clients are not served here, and never were."""
+    """Groups by name. ``is_served`` is false if the service has never had a Kafka port."""
 
     is_served: bool
     groups: list[Group]
@@ -309,7 +342,7 @@ class Groups(Answer):
 
 
 class Log(Answer):
-    """A log as its record says; ``stored_bytes`` of closed segments only."""
+    """A log. ``stored_bytes`` counts only its closed segments."""
 
     name: str
     mode: str
@@ -320,14 +353,14 @@ class Log(Answer):
 
 
 class Logs(Answer):
-    """By name; ``more``: ask again with ``after`` the last one."""
+    """Logs by name. If ``more`` is true, pass the last name as ``after`` to get the next page."""
 
     logs: list[Log]
     more: bool
 
 
 class Segment(Answer):
-    """A part of a log. ``end_seq`` None: it is open. ``where``: its nodes, host or object."""
+    """A segment of a log. ``end_seq`` is null while it is open. ``where`` names its nodes, host or object."""
 
     id: int
     kind: str
@@ -342,7 +375,7 @@ class Segment(Answer):
 
 
 class Cursor(Answer):
-    """A durable place of a consumer in a log."""
+    """A consumer's stored position in a log."""
 
     name: str
     position: int
@@ -350,7 +383,7 @@ class Cursor(Answer):
 
 
 class LogDetail(Answer):
-    """One log; ``segments``: the newest, oldest first."""
+    """A log with its newest 500 segments, oldest first."""
 
     log: Log
     first_seq: int
@@ -363,7 +396,7 @@ class LogDetail(Answer):
 
 
 class Entry(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """An entry of a log. A payload that was cut is shorter than ``size_bytes``."""
+    """An entry of a log. A truncated payload is shorter than ``size_bytes``."""
 
     seq: int
     size_bytes: int
@@ -373,7 +406,7 @@ class Entry(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class Entries(Answer):
-    """In their order. ``next``: give it as ``from`` to go on."""
+    """A page of entries. Pass ``next`` as ``from`` to continue."""
 
     entries: list[Entry]
     next: int
@@ -384,7 +417,10 @@ class Entries(Answer):
 
 
 class Change(Answer):
-    """What a command does, or (``is_done``) has done. To have it done, ask again with ``confirm`` as it is here."""
+    """The preview of a change, or its result if ``is_done`` is true.
+
+    To apply a previewed change, repeat the request with this value of ``confirm``.
+    """
 
     command: str
     effect: str
@@ -397,7 +433,7 @@ class Change(Answer):
 
 
 class Check(Answer):
-    """One thing that was tried. ``ok`` None: worth knowing, neither good nor bad."""
+    """One check of the store. ``ok`` is null if the result is only information."""
 
     name: str
     ok: bool | None
@@ -405,7 +441,7 @@ class Check(Answer):
 
 
 class Findings(Answer):
-    """What ``woodpecker doctor`` found."""
+    """The results of ``woodpecker doctor``."""
 
     store: str
     usable: bool

@@ -1,4 +1,4 @@
-"""What each route of /api/v1 takes: names in its path and parameters behind ``?``, checked and described."""
+"""The parameters of the routes of /api/v1, with their bounds and descriptions."""
 
 from __future__ import annotations
 
@@ -12,51 +12,69 @@ PAYLOAD_MAX_BYTES = 1 << 20
 
 
 class Asked(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """Nothing."""
+    """No parameters."""
 
 
-Name = Annotated[str, Meta(description="its name", max_length=256)]
-Limit = Annotated[int, Meta(description="at most so many", ge=1, le=MOST)]
-Prefix = Annotated[str, Meta(description="only names that begin so")]
-After = Annotated[str, Meta(description="only names behind this one")]
+Name = Annotated[str, Meta(description="The name.", max_length=256)]
+Limit = Annotated[int, Meta(description="The maximum number of results.", ge=1, le=MOST)]
+Prefix = Annotated[str, Meta(description="Return only names with this prefix.")]
+After = Annotated[str, Meta(description="Return only names that sort after this one.")]
 PayloadBytes = Annotated[
     int,
-    Meta(description="payloads are cut to so many bytes", ge=0, le=PAYLOAD_MAX_BYTES),
+    Meta(description="Truncate payloads to this many bytes.", ge=0, le=PAYLOAD_MAX_BYTES),
 ]
 Seq = Annotated[int, Meta(ge=0)]
-Partition = Annotated[int, Meta(description="of the channel, if it has several", ge=0)]
-Type = Annotated[str | None, Meta(description="only messages of this type")]
-Key = Annotated[str | None, Meta(description="only messages with this key")]
+Partition = Annotated[int, Meta(description="The number of the partition.", ge=0)]
+Type = Annotated[str | None, Meta(description="Return only messages of this type.")]
+Key = Annotated[str | None, Meta(description="Return only messages with this key.")]
+Text = Annotated[
+    str, Meta(description="Return only messages whose payload contains this text.", max_length=1024)
+]
+SomePartition = Annotated[Seq | None, Meta(description="Read only this partition.")]
 
 
 class Named(Asked):
-    """One thing."""
+    """The name in the route's path."""
 
     name: Name
 
 
 class OfPartition(Named):
-    """One thing in a partition of a channel."""
+    """One partition of a channel."""
 
     partition: Partition = 0
 
 
 class Listing(Asked):
-    """Names, page by page."""
+    """One page of a list of names."""
 
     prefix: Prefix = ""
     after: After = ""
     limit: Limit = 100
 
 
-class Reading(OfPartition):
-    """Without ``from``: the newest messages, or those right before ``before``."""
+class Reading(Named):
+    """Which messages to read. Without ``from`` and ``before``, the newest ones."""
 
     start: Annotated[
         str,
-        Meta(description="earliest, a seq, seq.index, tick:T, a time or 1h (an hour ago)"),
+        Meta(
+            description="Where to start: earliest, a seq, seq.index, tick:T, a time, a duration such "
+            "as 1h, or the field next of the previous response."
+        ),
     ] = msgspec.field(name="from", default="")
-    before: Annotated[str, Meta(description="seq or seq.index: what lies right before it")] = ""
+    before: Annotated[
+        str, Meta(description="Return the messages before this seq or seq.index.")
+    ] = ""
+    partition: SomePartition = None
+    all_partitions: Annotated[
+        bool,
+        Meta(
+            description="Read all partitions. This is the default with key, type or text, unless a "
+            "seq is given. Otherwise the default is partition 0."
+        ),
+    ] = False
+    text: Text = ""
     limit: Limit = 100
     type: Type = None
     key: Key = None
@@ -64,25 +82,50 @@ class Reading(OfPartition):
 
 
 class Tailing(Named):
-    """What comes from now on."""
+    """Which new messages to stream."""
 
     type: Type = None
     key: Key = None
+    text: Text = ""
+    partition: SomePartition = None
     payload_bytes: PayloadBytes = 1024
 
 
+class OfPartitions(Named):
+    """A range of a channel's partitions."""
+
+    first: Annotated[int, Meta(description="The number of the first partition.", ge=0)] = 0
+    limit: Limit = MOST
+
+
+class NewMessage(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """A message to send. Without ``partition``, its key or else chance chooses the partition."""
+
+    payload: str
+    key: str | None = None
+    type: str | None = None
+    properties: dict[str, str] | None = None
+    partition: Seq | None = None
+
+
+class Sending(Named):
+    """A channel, and the message in the request's body."""
+
+    body: NewMessage
+
+
 class Counting(Named):
-    """How long lags may be counted."""
+    """A channel whose subscriptions' lags are counted."""
 
     count_for_ms: Annotated[
-        int, Meta(description="count lags for so long at most, together", ge=0, le=10_000)
+        int, Meta(description="The time limit for counting all lags.", ge=0, le=10_000)
     ] = 1_000
 
 
 class ReadingLog(Named):
-    """Without ``from``: the newest entries."""
+    """Which entries to read. Without ``from``, the newest ones."""
 
-    start: Annotated[Seq | None, Meta(description="seq of the first entry")] = msgspec.field(
+    start: Annotated[Seq | None, Meta(description="The seq of the first entry.")] = msgspec.field(
         name="from", default=None
     )
     limit: Limit = 100
@@ -90,27 +133,31 @@ class ReadingLog(Named):
 
 
 Confirm = Annotated[
-    str, Meta(description="as the answer without it says; without it nothing is done")
+    str, Meta(description="The field confirm of the preview. Without it, nothing changes.")
 ]
 
 
 class Resetting(Named):
-    """A subscription, and where it goes on."""
+    """A subscription and its new position."""
 
-    subscription: Annotated[str, Meta(description="its name", max_length=256)]
-    to: Annotated[str, Meta(description="earliest, latest, a seq, seq.index, tick:T, a time or 1h")]
+    subscription: Annotated[str, Meta(description="The name of the subscription.", max_length=256)]
+    to: Annotated[
+        str, Meta(description="earliest, latest, a seq, seq.index, tick:T, a time, or a duration.")
+    ]
     confirm: Confirm = ""
 
 
 class ResettingGroup(Named):
-    """A group of Kafka's consumers, and where it goes on in a topic."""
+    """A Kafka group and its new position in a topic."""
 
-    topic: Annotated[str, Meta(description="in which it goes on elsewhere", max_length=256)]
-    to: Annotated[str, Meta(description="earliest, latest, an offset, a time or 1h")]
+    topic: Annotated[
+        str, Meta(description="The topic in which to reset the group.", max_length=256)
+    ]
+    to: Annotated[str, Meta(description="earliest, latest, an offset, a time, or a duration.")]
     confirm: Confirm = ""
 
 
 class Draining(Named):
-    """A member."""
+    """The member to drain."""
 
     confirm: Confirm = ""

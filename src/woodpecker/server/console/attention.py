@@ -1,4 +1,4 @@
-"""What needs a person's attention, and what an acknowledged message survives. Pure."""
+"""Finds what needs an operator's attention, and which failures a message survives. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ARCHIVE_LATE_MIN = 15
 
 
 def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
-    """Problems first."""
+    """Return all findings, with problems before notices."""
     nodes = {node.node: node for node in state.nodes}
     found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
@@ -29,10 +29,10 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
 
 
 def open_to_all(address: str) -> Need:
-    """A member that other machines reach asks nobody who he is."""
+    """Return the notice for a member that other machines can use without a login."""
     return Need(
         level=NOTICE,
-        text=f"Whoever reaches {address} may read and delete everything.",
+        text=f"Anyone who can reach {address} can read and delete everything.",
         command="woodpecker cluster secret --demand",
     )
 
@@ -48,7 +48,7 @@ def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterato
     if member is not node and member.is_alive and not node.is_alive:
         yield Need(
             level=NOTICE,
-            text=f"Worker {node.node} is not running. If it does not come back, see the log of {member.node}.",
+            text=f"Worker {node.node} is not running. If it does not restart, see the log of {member.node}.",
             command=f"woodpecker node show {node.node}",
         )
     elif member is node or not any(_of_node(member)):
@@ -60,26 +60,26 @@ def _of_node(node: NodeInfo) -> Iterator[Need]:
     if not node.is_alive:
         yield Need(
             level=PROBLEM if node.pchannels else NOTICE,
-            text=f"Member {name} is gone. Start it again, or forget it if it never comes back.",
+            text=f"Member {name} is gone. Restart it, or remove it from the cluster if it will not return.",
             command=f"woodpecker node forget {name}",
         )
     elif node.safe_to_terminate and node.draining:
         yield Need(
             level=NOTICE,
-            text=f"Member {name} is drained and can be ended.",
+            text=f"Member {name} is drained and can be stopped.",
             command=f"woodpecker node show {name}",
         )
     elif node.draining:
-        waits = f": it waits for {node.waits_for}" if node.waits_for else ""
+        waits = f" and is waiting for {node.waits_for}" if node.waits_for else ""
         yield Need(
             level=NOTICE,
-            text=f"Member {name} hands its channels over{waits}.",
+            text=f"Member {name} is draining{waits}.",
             command=f"woodpecker node cancel-drain {name}",
         )
     elif node.frozen:
         yield Need(
             level=NOTICE,
-            text=f"Member {name} is frozen: it gets no more channels.",
+            text=f"Member {name} is frozen, so no new logs are assigned to it.",
             command=f"woodpecker assignment freeze {name} --off",
         )
 
@@ -90,7 +90,7 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
         why = next((why for each in waiting if (why := why_not(each))), "")
         yield Need(
             level=PROBLEM,
-            text=f"Channels on {names} cannot be used now{f': {why}' if why else ''}.",
+            text=f"Channels on {names} are unavailable{f': {why}' if why else ''}.",
             command="woodpecker assignment list",
         )
 
@@ -107,7 +107,7 @@ def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
         yield Need(
             level=NOTICE,
             text=f"Archiving on {pchannel} is {_span(minutes)} behind, so its log cannot be trimmed. "
-            f"Either producers write faster than {node} can copy, or its log shows an error.",
+            f"Either producers write faster than {node} can copy, or archiving fails. Check that member's output.",
             command=f"woodpecker node show {node}",
         )
 
@@ -137,7 +137,7 @@ def _span(minutes: int) -> str:
 
 
 def why_not(info: PchannelInfo) -> str:
-    """What a pchannel waits for, in words."""
+    """Describe why a pchannel is not served."""
     status = "" if info.status is None else info.status.reason
     waiting = info.waits_for and f"waiting for {info.waits_for}"
     return "; ".join(text for text in (info.reason, waiting, status) if text)
@@ -149,20 +149,20 @@ def _of_journal(record: NodeRecord) -> Iterator[Need]:
     if not record.is_up:
         yield Need(
             level=PROBLEM,
-            text=f"Journal {record.node} is stopped: the next failure may stop appends.",
+            text=f"Journal {record.node} is stopped. Another failure may block writes.",
             command=f"woodpecker node show {record.node} --role logstore",
         )
     elif record.load.pressure:
-        full = "refuses blocks" if record.load.pressure > 1 else "fills up"
+        full = "is full" if record.load.pressure > 1 else "is filling up"
         yield Need(
             level=PROBLEM,
-            text=f"The disk of journal {record.node} {full}: segments are not sealed in time.",
+            text=f"The disk of journal {record.node} {full}, because segments are not moved to the store fast enough.",
             command=f"woodpecker node show {record.node} --role logstore",
         )
 
 
 def survival_of(kinds: Iterable[Kind], *, in_bucket: bool) -> Survival | None:
-    """What holds for messages in segments of all these kinds; None: there are none yet."""
+    """Return what messages in segments of these kinds survive, or None if there are none."""
     found = sorted(set(kinds))
     if not found:
         return None
@@ -177,15 +177,15 @@ def survival_of(kinds: Iterable[Kind], *, in_bucket: bool) -> Survival | None:
 
 
 def _survival(kind: Kind, *, in_bucket: bool) -> tuple[str, str, str]:
-    """When power fails, a disk is lost, a zone is lost."""
-    sealed = "only what is sealed into the bucket" if in_bucket else NO
+    """Return the answers for a power failure, a lost disk and a lost zone."""
+    sealed = "only once it is uploaded to the bucket" if in_bucket else NO
     if kind is Kind.QUORUM and not in_bucket:
-        unsealed = "only until it is sealed into the store's directory"
+        unsealed = "only until it is moved to the store's directory"
         return YES, unsealed, unsealed
     if kind is Kind.QUORUM:
-        return YES, "yes, one of them", "yes, with journals in three zones"
+        return YES, "yes, if only one is lost", "yes, with journals in three zones"
     if kind is Kind.OBJECT and in_bucket:
-        return YES, YES, "as the bucket promises"
+        return YES, YES, "if the bucket survives it"
     return YES, sealed, sealed
 
 

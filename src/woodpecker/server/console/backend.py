@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry
 from woodpecker.client.client import Client
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.server.console.history import Recorder
 from woodpecker.server.console.login import AccessPolicy, Authenticator
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.client import StreamingClient
@@ -20,6 +21,9 @@ from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
 
 CLUSTER_MS = 1_000.0
 IDLE_MS = 30_000.0  # Disconnect from the service after this long without a request.
+READ_ONLY = (
+    "this console is read-only: start the service with --console write, or use the command line"
+)
 
 Reply = TypeVar("Reply")
 Found = TypeVar("Found")
@@ -38,6 +42,8 @@ class View:
         options: the command-line options that name the same store, such as ``--store URL``.
         access: the credentials for reaching the store's nodes.
         may_change: whether the console may make changes.
+        hosts: the host names under which the console may be opened, besides localhost.
+        is_remote: whether other machines can reach it, in which case it insists on a login.
     """
 
     store: Callable[[], Awaitable[Client]]
@@ -48,6 +54,8 @@ class View:
     options: tuple[str, ...]
     access: Access
     may_change: bool = False
+    hosts: frozenset[str] = frozenset()
+    is_remote: bool = False
 
 
 class Backend:
@@ -58,6 +66,7 @@ class Backend:
 
     Attributes:
         examining: a lock that is held while the store is being tested.
+        history: the recent samples for the graphs.
         reception: authenticates visitors and checks their permissions.
     """
 
@@ -65,7 +74,8 @@ class Backend:
         self.view = view
         self.runtime = runtime
         self.examining = asyncio.Lock()
-        self.reception = Authenticator(view.gate, runtime)
+        self.history = Recorder()
+        self.reception = Authenticator(view.gate, runtime, is_remote=view.is_remote)
         self._shared: dict[str, tuple[float, asyncio.Task[Any]]] = {}
         self._client: StreamingClient | None = None
         self._opening = asyncio.Lock()
@@ -126,7 +136,7 @@ class Backend:
     def _leave_later(self) -> None:
         if self._leaving is not None:
             self._leaving.cancel()
-        self._leaving = self.runtime.spawn(self._leave(), "let the service go when nobody looks")
+        self._leaving = self.runtime.spawn(self._leave(), "disconnect the idle console")
 
     async def _leave(self) -> None:
         await self.runtime.sleep_ms(IDLE_MS)

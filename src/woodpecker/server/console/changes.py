@@ -1,6 +1,6 @@
-"""The few things that the console can change, where it was started so. Each is a command, which is shown before.
+"""The changes that the console can make with ``--console write``. Each one runs a command.
 
-Without ``confirm`` nothing is done: the answer tells the command and what it would do.
+A request without ``confirm`` changes nothing. It returns the command and a preview of its effect.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
-from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.backend import READ_ONLY, Backend
 from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
@@ -26,7 +26,7 @@ COUNT_MS = 2_000.0  # for what a reset repeats or skips
 
 
 async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
-    """Let a subscription go on from another place; whoever reads under it is fenced"""
+    """Move a subscription to another position, and disconnect its consumer"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     start_of(asked.to, "to")
     words = ["subscription", "reset", name, cursor, asked.to]
@@ -46,20 +46,25 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
             again, skipped = (
                 (again + count, skipped) if place < state.position else (again, skipped + count)
             )
-    more = "" if backend.runtime.monotonic_ms() < until_ms else " at least"
-    effect = f"{again:,} messages come again and {skipped:,} are skipped{more}."
+    effect = _effect(again, skipped)
+    if backend.runtime.monotonic_ms() >= until_ms:
+        effect += " Counting timed out, so there may be more."
     if states[0].queue is None:
-        effect += " Whoever reads under it now is cut off."
+        effect += " A consumer that has the subscription open will be disconnected."
     else:
         effect += (
-            " Finished messages after that place come again too. Delivery counts, delays and "
-            "unsent dead letters are forgotten, and the workers continue there."
+            " Finished messages after that position will be redelivered too. Delivery counts, "
+            "delays and unsent dead letters will be discarded, and the workers will continue there."
         )
     return _preview(backend, words, cursor, effect)
 
 
+def _effect(again: int, skipped: int) -> str:
+    return f"This will redeliver {again:,} messages and skip {skipped:,}."
+
+
 async def _place(part: Channel, to: str) -> Position:
-    """Of the first message from there on."""
+    """Return the position of the first message at or after ``to``."""
     end = await part.read_point(stable=True)
     async with part.consume_batches(start_of(to, "to"), end=end) as batches:
         async for batch in batches:
@@ -70,7 +75,7 @@ async def _place(part: Channel, to: str) -> Position:
 async def _between(
     backend: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
 ) -> int:
-    """Messages from one place to the other, as far as they can be counted in time."""
+    """Count the messages between two positions, until the time is up."""
     first, end = sorted((state.position, place))
     count = 0
     if first < end:
@@ -83,7 +88,7 @@ async def _between(
 
 
 async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
-    """Let a group of Kafka's consumers go on from another place in a topic; it must have no members"""
+    """Move a Kafka group to another position in a topic. The group must have no members"""
     time_ms, offset = place_of(asked.to)
     place = [asked.name, asked.topic, asked.to]
     is_odd = any(text.startswith("-") for text in place)  # Kafka's names may be anything
@@ -92,7 +97,7 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     backend.reception.check(Right.READ, topic, VISITOR.get())
     admin = await admin_of(backend)
     if admin is None:
-        raise NotFound("Kafka's clients are not served here")
+        raise NotFound("this service has no Kafka port")
     async with admin:
         if asked.confirm:
             # The command runs with the cluster's secret. This raises if the visitor may not use the group.
@@ -105,14 +110,14 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     }
     steps = [at - now.get(place, at) for place, at in wanted.items()]
     again, skipped = -sum(min(step, 0) for step in steps), sum(max(step, 0) for step in steps)
-    effect = f"{again:,} messages come again and {skipped:,} are skipped."
+    effect = _effect(again, skipped)
     if group.clients:
-        effect += f" It has members now ({len(group.clients)}): stop them first, or it is refused."
+        effect += f" Stop the group's consumers first. It has {len(group.clients)} running."
     return _preview(backend, words, asked.name, effect)
 
 
 async def drain_member(backend: Backend, asked: Draining) -> Change:
-    """Let a member hand over what it holds, so that it can be ended"""
+    """Move a member's logs to other members, so that it can be stopped"""
     name = check_name(asked.name, "node")
     words = ["node", "drain", name]
     if asked.confirm:
@@ -122,11 +127,11 @@ async def drain_member(backend: Backend, asked: Draining) -> Change:
     if node is None:
         raise NotFound(f"there is no member {name!r}")
     others = [each for each in state.nodes if each.is_alive and each.node != name]
-    logs = f"the {len(node.pchannels)} logs of channels that it has"
+    logs = f"its {len(node.pchannels)} logs"
     effect = (
-        f"Other members take {logs}; it gets nothing new. `woodpecker node cancel-drain {name}` takes it back."
+        f"Other members will take over {logs}. To undo this, run `woodpecker node cancel-drain {name}`."
         if others
-        else f"It is the only member: nobody can take {logs}."
+        else f"This is the only member, so no other can take over {logs}."
     )
     return _preview(backend, words, name, effect)
 
@@ -143,14 +148,14 @@ def _preview(backend: Backend, words: Sequence[str], confirm: str, effect: str) 
 
 async def _do(backend: Backend, words: Sequence[str], expected: str, confirm: str) -> Change:
     if not backend.view.may_change:
-        raise Conflict(
-            "this console only reads: start the service with --console write, or run the command"
-        )
+        raise Conflict(READ_ONLY)
     if confirm != expected:
-        raise InvalidRequest(f"confirm={confirm!r} is not {expected!r}: nothing was done")
+        raise InvalidRequest(f"confirm={confirm!r} should be {expected!r}; nothing was changed")
     ran = await run(backend.view, words)
     if ran.code:
-        raise Conflict(ran.said.removeprefix("woodpecker: ") or f"it ended with {ran.code}")
+        raise Conflict(
+            ran.said.removeprefix("woodpecker: ") or f"the command exited with code {ran.code}"
+        )
     return Change(
         command=shlex.join(["woodpecker", *words]),
         effect=ran.out.decode(errors="replace").strip(),

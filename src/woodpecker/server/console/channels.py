@@ -5,24 +5,26 @@ from __future__ import annotations
 import shlex
 from collections import defaultdict
 from dataclasses import asdict
+from math import ceil
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
-from woodpecker.kafka.topic_settings import caveats_of
+from woodpecker.kafka.topic_settings import SETTINGS, Effect, caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.queue_state import QueueState, total_of
+from woodpecker.streaming.core.topic_attributes import settings_of
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import GetReadPoint, ListChannels, Locate
+from woodpecker.streaming.requests import ListChannels, Locate
 
 
 async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
-    """Channels by name, page by page"""
+    """List the channels that the user may see, by name"""
     seen: list[ChannelInfo] = []
     after, more = asked.after, True
     while more and len(seen) < asked.limit:
@@ -37,16 +39,14 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
 
 
 async def describe_channel(backend: Backend, asked: OfPartition) -> answers.ChannelDetail:
-    """One channel: who serves it, and where its next message will be"""
+    """Describe a channel, its settings and one of its partitions"""
     located = await backend.ask(Locate(names=(asked.name,)), f"find channel {asked.name!r}")
     info = next((info for info in located.channels if info.name == asked.name), None)
     if info is None:
         raise NotFound(f"there is no channel {asked.name!r}")
     async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
-        request = GetReadPoint(pchannel=channel.pchannel, vcid=channel.vcid)
-        what = f"read point of channel {asked.name!r}"
-        point = await ask_owner(client.environment, channel.pchannel, request, what)
+        point = await read_point_of(backend, channel)
     state = await backend.cluster()
     owner = next((each for each in state.pchannels if each.pchannel == channel.pchannel), None)
     status = None if owner is None else owner.status
@@ -59,34 +59,56 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
         not_enforced=caveats_of(info),
+        settings=_settings(info),
+        may_change=backend.view.may_change,
     )
 
 
+def _settings(info: ChannelInfo) -> list[answers.Setting]:
+    """Return the settings that the channel has, and the defaults of those that Woodpecker applies."""
+    own = settings_of(info.attributes, info.retention_age_s)
+    defaults = {
+        name: setting.default
+        for name, setting in SETTINGS.items()
+        if setting.effect is Effect.APPLIED and setting.default is not None
+    }
+    return [
+        answers.Setting(name=name, value=value, is_default=defaults.get(name) == value)
+        for name, value in sorted((defaults | own).items())
+    ]
+
+
 async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subscriptions:
-    """Subscriptions of a channel, with what each has before it"""
+    """List the subscriptions and queues of a channel, with their lag"""
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
         found = await channel.subscriptions()
-        count_for_s = asked.count_for_ms / 1000 / max(1, len(found))
-        shown = []
-        queues = defaultdict[str, list[QueueState]](list)
-        for state in found:
-            if state.queue is not None:
-                queues[state.name].append(state.queue)
-            part = channel.partition(state.partition)
-            lag, trouble = await _lag(part, state.name, count_for_s)
-            shown.append(
-                answers.Subscription(
-                    name=state.name,
-                    partition=state.partition,
-                    place=place_text(state.position),
-                    holder=state.holder,
-                    filter=_filter_text(state.where),
-                    lag=lag,
-                    trouble=trouble,
-                    queue=None if state.queue is None else answers.Queue(**asdict(state.queue)),
-                )
+        count_for_s = asked.count_for_ms / 1000 / max(1, ceil(len(found) / AT_ONCE))
+
+        async def count(at: int) -> tuple[answers.Lag | None, str]:
+            return await _lag(channel.partition(found[at].partition), found[at].name, count_for_s)
+
+        lags = await gather_some(
+            backend.runtime, count, range(len(found)), asked.count_for_ms / 1000 + WAIT_S
+        )
+    shown = []
+    queues = defaultdict[str, list[QueueState]](list)
+    for at, state in enumerate(found):
+        if state.queue is not None:
+            queues[state.name].append(state.queue)
+        lag, trouble = lags.get(at, (None, "the lag could not be counted in time"))
+        shown.append(
+            answers.Subscription(
+                name=state.name,
+                partition=state.partition,
+                place=place_text(state.position),
+                holder=state.holder,
+                filter=_filter_text(state.where),
+                lag=lag,
+                trouble=trouble,
+                queue=None if state.queue is None else answers.Queue(**asdict(state.queue)),
             )
+        )
     totals = {name: answers.Queue(**asdict(total_of(parts))) for name, parts in queues.items()}
     return answers.Subscriptions(channel=asked.name, subscriptions=shown, queues=totals)
 
@@ -106,7 +128,7 @@ async def _lag(channel: Channel, name: str, count_for_s: float) -> tuple[answers
 
 
 def _filter_text(where: Where) -> str:
-    """As the options of ``woodpecker subscribe``."""
+    """Format a filter as the options of ``woodpecker subscribe``."""
     words = [] if where.type is None else ["--type", where.type]
     if where.key is not None:
         words += ["--key", where.key.decode(errors="replace")]

@@ -1,4 +1,4 @@
-"""Commands of ``woodpecker`` that the console runs: in a process of their own, with all their checks, on the same store."""
+"""Runs ``woodpecker`` commands for the console, in a child process on the same store."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LIMIT_S = 25.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ran:
-    """What came of a command."""
+    """The result of a command."""
 
     code: int
     out: bytes
@@ -25,7 +25,7 @@ class Ran:
 
 
 async def run(view: View, words: Sequence[str]) -> Ran:
-    """Run one to its end. Raises: Unavailable: it takes too long, and was ended."""
+    """Run a command and wait for it. Raises: Unavailable: it took too long and was killed."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "woodpecker", *view.options, *words,
         env={**os.environ, **_environ_of(view.access)}, stdin=asyncio.subprocess.DEVNULL,
@@ -35,7 +35,7 @@ async def run(view: View, words: Sequence[str]) -> Ran:
         async with asyncio.timeout(LIMIT_S):
             out, said = await process.communicate()
     except TimeoutError:
-        text = f"`woodpecker {words[0]}` did not end within {LIMIT_S:.0f} s: try it in a shell"
+        text = f"`woodpecker {words[0]}` did not finish within {LIMIT_S:.0f} s: run it in a shell"
         raise Unavailable(text) from None
     finally:
         if process.returncode is None:

@@ -1,4 +1,4 @@
-"""``woodpecker doctor`` for the pages."""
+"""Runs ``woodpecker doctor`` for the console."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from woodpecker.server.console.commands import run
 
 
 async def examine(backend: Backend, _: Asked) -> Findings:
-    """Try the store: some seconds of small writes, which are removed again"""
+    """Test the store with a few seconds of small writes, which are deleted afterwards"""
     if backend.examining.locked():
-        raise Unavailable("the store is being tried now: wait for that")
+        raise Unavailable("a test of the store is already running: try again when it has finished")
     async with backend.examining:
         ran = await run(backend.view, ["doctor", "--output", "json"])
     try:
         return msgspec.json.decode(ran.out, type=Findings)
     except msgspec.DecodeError:
-        raise Unavailable(ran.said or f"it ended with {ran.code}") from None
+        raise Unavailable(ran.said or f"the test exited with code {ran.code}") from None

@@ -1,4 +1,4 @@
-"""Groups of Kafka's consumers, as ``woodpecker group list`` shows them."""
+"""Kafka's consumer groups and share groups, as ``woodpecker group list`` shows them."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from woodpecker.server.console.brokers import brokers_of
 from woodpecker.server.console.login import visiting_user
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_admin import GroupAdmin
+    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, Place
 
 SHARED_MS = 2_000.0
 
 
 async def list_groups(backend: Backend, _: Asked) -> answers.Groups:
-    """Groups of Kafka's consumers, with their lag in each partition that the user may read"""
+    """List Kafka's groups, with their lag in each partition that the user may read"""
     return await backend.shared(f"groups of {visiting_user()}", SHARED_MS, lambda: _look(backend))
 
 
@@ -31,18 +31,30 @@ async def admin_of(backend: Backend) -> GroupAdmin | None:
     return GroupAdmin(found.addresses, tls=found.tls, logins=found.logins)
 
 
+def _readers(group: GroupFacts) -> dict[Place, list[str]]:
+    """Map each partition to the group members that it is assigned to."""
+    found: dict[Place, list[str]] = {}
+    for client, places in zip(group.clients, group.assigned, strict=False):
+        for place in places:
+            found.setdefault(place, []).append(client)
+    return found
+
+
 async def _look(backend: Backend) -> answers.Groups:
     admin = await admin_of(backend)
     if admin is None:
         return answers.Groups(is_served=False, groups=[])
     async with admin:
         found = await admin.all()
+        protocols = {one.group: await admin.protocol_of(one.group) for one in found}
+    readers = {one.group: _readers(one) for one in found}
     return answers.Groups(
         is_served=True,
         groups=[
             answers.Group(
                 name=one.group,
                 state=one.state,
+                protocol=protocols[one.group],
                 members=list(one.clients),
                 messages=one.messages,
                 age_ms=None if one.seconds is None else int(one.seconds * 1000),
@@ -53,6 +65,7 @@ async def _look(backend: Backend) -> answers.Groups:
                         offset=part.offset,
                         end=part.end,
                         messages=part.messages,
+                        member=", ".join(readers[one.group].get((part.topic, part.partition), ())),
                     )
                     for part in one.partitions
                 ],

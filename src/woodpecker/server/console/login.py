@@ -23,6 +23,10 @@ WRONG_KEY_MS = 1_000.0  # The delay after a wrong key, which slows down guessing
 LOGIN = "login"
 LOG_IN = "log in"  # The action's name in the audit log.
 BEARER, BASIC = "Bearer ", "Basic "
+NEEDS_USERS = (
+    "other machines can reach this console, and the service has no login: add a user with "
+    "`woodpecker user add`, or set --http to 127.0.0.1"
+)
 
 Visitor = Any
 """The identity that an ``AccessPolicy`` gives to an authenticated visitor."""
@@ -84,7 +88,7 @@ class UsersOnly:
     While the service has neither users nor a secret, it admits everybody.
     """
 
-    how = "This service has users, or a secret."
+    how = "This service requires a login."
 
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
@@ -94,7 +98,7 @@ class UsersOnly:
         return self._authorizer.is_open
 
     def admit(self, user: str, key: str) -> Visitor:
-        """Check a key sent in clear text, which is safe as the console listens on loopback only."""
+        """Check a key sent in clear text, which must arrive over loopback or a trusted proxy."""
         if user:
             return self._authorizer.plain(user, key)
         return self._authorizer.admit(BEARER + token_of(key.encode()), "")
@@ -119,7 +123,7 @@ class OwnerOnly:
     This keeps out other users of the same machine.
     """
 
-    how = "Open the link that `woodpecker ui` has printed."
+    how = "Open the link that `woodpecker ui` printed."
     is_open = False
 
     def admit(self, user: str, key: str) -> Visitor:
@@ -163,7 +167,10 @@ class Logins:
 class Authenticator:
     """Applies the current ``AccessPolicy`` to console requests. Use it on one event loop."""
 
-    def __init__(self, find_gate: Callable[[], AccessPolicy], runtime: Runtime) -> None:
+    def __init__(
+        self, find_gate: Callable[[], AccessPolicy], runtime: Runtime, *, is_remote: bool = False
+    ) -> None:
+        self._is_remote = is_remote
         self.logins = Logins(runtime)
         self._find_gate = find_gate
         self._runtime = runtime
@@ -174,6 +181,8 @@ class Authenticator:
         Raises: AccessDenied.
         """
         gate = self._find_gate()
+        if gate.is_open and self._is_remote:
+            raise AccessDenied(str(ErrorCode.DENIED), NEEDS_USERS)
         if gate.is_open:
             return None
         if shown.startswith(BASIC):
@@ -190,7 +199,7 @@ class Authenticator:
             user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
             return gate.admit(user, key) if ":" in text else gate.admit(text, "")
         except ValueError:
-            raise AccessDenied(LOGIN, "the header authorization cannot be read") from None
+            raise AccessDenied(LOGIN, "the Authorization header is malformed") from None
         except Refused as error:
             gate.note(LOG_IN, "", None, error.refusal.message)
             await self._runtime.sleep_ms(WRONG_KEY_MS)
@@ -219,7 +228,9 @@ class Authenticator:
         gate, visitor = self._find_gate(), VISITOR.get()
         # Only the grant "*" matches the name "*".
         if not gate.is_open and gate.refusal(Right.READ, "*", visitor) is not None:
-            text = f"log {log!r} holds data of all channels: reading it takes a grant to read '*'"
+            text = (
+                f"log {log!r} contains data of all channels, so it needs the permission to read '*'"
+            )
             gate.note("read log", log, visitor, text)
             raise AccessDenied(str(ErrorCode.DENIED), text)
 

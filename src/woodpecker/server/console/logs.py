@@ -21,7 +21,7 @@ READ_AT_ONCE = 16
 
 
 async def list_logs(backend: Backend, asked: Listing) -> answers.Logs:
-    """Logs by name, page by page"""
+    """List the logs of the store, by name"""
     client = await backend.store()
     names = [name for name in await client.list_logs(asked.prefix) if name > asked.after]
     wanted, places = names[: asked.limit], asyncio.Semaphore(READ_AT_ONCE)
@@ -40,7 +40,7 @@ async def list_logs(backend: Backend, asked: Listing) -> answers.Logs:
 
 
 async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
-    """One log: its segments, cursors and options"""
+    """Describe a log with its segments, cursors and options"""
     client = await backend.store()
     log = await client.open_log(asked.name)
     found = await log.describe()
@@ -67,7 +67,7 @@ async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
 
 
 async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
-    """Entries of a log from a seq on, or the newest ones"""
+    """Read the entries of a log from a seq, or its newest entries"""
     # The logs of pchannels and the audit trail hold the messages and names of all channels.
     if may_be_used(asked.name) or asked.name.startswith(audit.PREFIX):
         backend.reception.check_reads_everything(asked.name)

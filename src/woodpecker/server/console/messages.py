@@ -1,4 +1,4 @@
-"""Messages of a channel: from a place on, the newest ones, and live."""
+"""Reads the stored messages of one partition, and follows the new messages of a channel."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
+
+from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
@@ -25,8 +28,36 @@ TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Filter:
+    """Selects messages by their key, their type and text in their payload."""
+
+    key: bytes | None
+    type: str | None
+    text: bytes
+
+    @classmethod
+    def of(cls, asked: Reading | Tailing) -> Filter:
+        """Return the filter of a request. An empty key or type selects everything."""
+        key = asked.key.encode() if asked.key else None
+        return cls(key=key, type=asked.type or None, text=asked.text.encode())
+
+    @property
+    def is_set(self) -> bool:
+        """Whether it can leave a message out."""
+        return bool(self.key or self.type or self.text)
+
+    def matches(self, message: Message) -> bool:
+        """Return whether the message passes."""
+        return (
+            self.key in (None, message.key)
+            and self.type in (None, message.type)
+            and self.text in message.payload
+        )
+
+
 class Newest:
-    """The newest messages of many: at most so many, and no more than ``KEPT_BYTES`` but for one."""
+    """Keeps the newest messages, up to a count and to ``KEPT_BYTES``, but always at least one."""
 
     def __init__(self, most: int) -> None:
         self.messages = deque[Message]()
@@ -34,7 +65,7 @@ class Newest:
         self._bytes = 0
 
     def add(self, batch: Sequence[Message]) -> None:
-        """They came; older ones make room."""
+        """Add messages, and drop the oldest ones that exceed the limits."""
         kept = self.messages
         for message in batch[-self._most :]:
             kept.append(message)
@@ -44,25 +75,25 @@ class Newest:
 
     @property
     def is_full(self) -> bool:
-        """Whether older ones would find no room."""
+        """Whether there is no room for older messages."""
         return len(self.messages) >= self._most or self._bytes >= KEPT_BYTES
 
 
 def place_text(position: Position) -> str:
-    """As ``from`` takes it."""
+    """Format a position as the parameter ``from`` accepts it."""
     return f"{position.seq}.{position.index}" if position.index else str(position.seq)
 
 
-async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
-    """Messages from a seq or time on, with a key or type, or the newest ones"""
-    if asked.start and asked.before:
-        raise InvalidRequest("give from or before, not both")
-    async with backend.service() as client:
-        channel = (await client.open_channel(asked.name)).partition(asked.partition)
-        until_ms = backend.runtime.monotonic_ms() + LOOK_FOR_MS
-        if asked.start:
-            return await _forward(backend, channel, asked, until_ms)
-        return await _newest(backend, channel, asked, until_ms)
+async def read_partition(
+    backend: Backend, part: Channel, asked: Reading, *, number: int | None = None, limit: int = 0
+) -> answers.Messages:
+    """Read one partition. ``number`` and ``limit`` replace those of the request."""
+    partition = asked.partition if number is None else number
+    asked = replace(asked, partition=partition, limit=limit or asked.limit)
+    until_ms = backend.runtime.monotonic_ms() + LOOK_FOR_MS
+    if asked.start:
+        return await _forward(backend, part, asked, until_ms)
+    return await _newest(backend, part, asked, until_ms)
 
 
 async def _forward(
@@ -94,7 +125,7 @@ async def _forward(
                 size_bytes += len(item.payload)
                 next_place = place_text(item.position.after())
     return answers.Messages(
-        messages=[shown(message, asked.payload_bytes, asked.partition) for message in found],
+        messages=[shown(message, asked.payload_bytes, asked.partition or 0) for message in found],
         next=next_place,
         older=place_text(found[0].position) if found and start != "earliest" else "",
         is_end=is_end,
@@ -104,7 +135,7 @@ async def _forward(
 async def _newest(
     backend: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
-    """Look back ever further, until there are enough."""
+    """Read ever larger ranges before the end, until one has enough messages."""
     end = await channel.read_point(stable=True)
     if asked.before:
         end = min(end, _position(asked.before))
@@ -113,7 +144,7 @@ async def _newest(
         start = max(0, end.seq - window)
         try:
             newest = await _between(channel, start, end, asked)
-        except OutOfRange:  # what lies there is not kept any more
+        except OutOfRange:  # retention has removed that position
             newest, start = await _between(channel, "earliest", end, asked), 0
         if newest.is_full or start == 0 or backend.runtime.monotonic_ms() > until_ms:
             break
@@ -122,7 +153,7 @@ async def _newest(
     is_all = start == 0 and not newest.is_full
     oldest = place_text(found[0].position) if found else str(start)
     return answers.Messages(
-        messages=[shown(message, asked.payload_bytes, asked.partition) for message in found],
+        messages=[shown(message, asked.payload_bytes, asked.partition or 0) for message in found],
         next=place_text(end),
         older="" if is_all else oldest,
         is_end=not asked.before,
@@ -154,19 +185,22 @@ def _where(asked: Reading | Tailing) -> Where:
 
 
 class LiveTail:
-    """What comes to a channel from now on. ``error``: why nothing comes any more."""
+    """Collects a channel's new messages. ``error`` is set when it cannot continue."""
 
-    def __init__(self, payload_bytes: int) -> None:
+    def __init__(self, asked: Tailing) -> None:
         self.error: WoodpeckerError | None = None
         self._newest = Newest(TAIL_MOST)
         self._count = self._size_bytes = 0
-        self._payload_bytes = payload_bytes
+        self._payload_bytes = asked.payload_bytes
+        self._text = asked.text.encode()
+        self._partition = asked.partition
 
     async def follow(self, channel: Channel, where: Where) -> None:
-        """Until it is cancelled, or cannot go on."""
+        """Collect messages until the task is cancelled or fails."""
         try:
             async with channel.consume_batches("latest", where=where) as batches:
-                async for batch in batches:
+                async for new in batches:
+                    batch = [one for one in new if self._text in one.payload] if self._text else new
                     self._newest.add(batch)
                     self._count += len(batch)
                     self._size_bytes += sum(len(message.payload) for message in batch)
@@ -174,13 +208,14 @@ class LiveTail:
             self.error = error
 
     def take(self) -> answers.Tail | None:
-        """What has come since the last time; None: nothing."""
+        """Return what has arrived since the previous call, or None if nothing has."""
         if not self._count:
             return None
         messages = self._newest.messages
         found = answers.Tail(
             messages=[
-                shown(message, self._payload_bytes, message.partition) for message in messages
+                shown(message, self._payload_bytes, self._partition or message.partition)
+                for message in messages
             ],
             count=self._count,
             size_bytes=self._size_bytes,
@@ -192,10 +227,12 @@ class LiveTail:
 
 @asynccontextmanager
 async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
-    """New messages as they come: events with the newest ones, and how many were left out"""
+    """Stream new messages as server-sent events, with at most 200 messages in each"""
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
-        live = LiveTail(asked.payload_bytes)
+        if asked.partition is not None:
+            channel = channel.partition(asked.partition)
+        live = LiveTail(asked)
         following = backend.runtime.spawn(live.follow(channel, _where(asked)), "follow a channel")
         try:
             yield live
@@ -207,7 +244,7 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
 
 
 def shown(message: Message, payload_bytes: int, partition: int = 0) -> answers.Message:
-    """A message for JSON, its payload cut."""
+    """Convert a message for JSON, and truncate its payload."""
     found: dict[str, Any] = text_of("payload", message.payload, payload_bytes)
     if message.key is not None:
         found |= text_of("key", message.key, len(message.key))
@@ -221,13 +258,14 @@ def shown(message: Message, payload_bytes: int, partition: int = 0) -> answers.M
         tick=message.tick,
         size_bytes=len(message.payload),
         partition=partition,
+        offset=message.offset,
         type=message.type or "",
         **found,
     )
 
 
 def text_of(name: str, value: bytes, most: int) -> dict[str, str]:
-    """Bytes as text, or as base64 if they are none; cut to ``most`` without cutting a character."""
+    """Return up to ``most`` bytes as whole characters, or as base64 if they are not UTF-8."""
     part = value[:most]
     try:
         return {name: part.decode()}

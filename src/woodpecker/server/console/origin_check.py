@@ -2,43 +2,67 @@
 
 A browser on this machine may load anybody's page, and that page can send requests in the user's
 name. So a request must come from our own pages or from no page at all. Its ``Host`` must also be
-one that no stranger can point at this machine: an IP address or ``localhost``.
+one that no stranger can point at this machine: an IP address, ``localhost``, or a name that the
+operator has allowed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
+from woodpecker.errors import InvalidRequest
+
+_HOST_NAME = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _OWN_SITES = ("same-origin", "none")
 
 
-def why_not(method: str, headers: Mapping[str, str]) -> str:
-    """Return why a request is refused, or "" if it is allowed."""
+def why_not(method: str, headers: Mapping[str, str], hosts: Collection[str] = ()) -> str:
+    """Return why a request is refused, or "" if it is allowed.
+
+    Args:
+        hosts: further host names that the operator has allowed, in lower case.
+    """
     host = headers.get("host", "")
-    if not _is_ours(host):
+    if not _is_ours(host, hosts):
         return (
-            f"the console is reached by an address or localhost, not as {host!r}: a page of somebody else "
-            "could point that name here"
+            f"the host name {host!r} is not allowed: open the console by its IP address or as "
+            "localhost, or add the name to --console-hosts"
         )
     origin = headers.get("origin")
-    if origin is not None and urlsplit(origin).netloc != host:
-        return f"a page of {origin!r} has no business here"
+    if origin is not None and origin.partition("://")[2] != host:
+        return (
+            f"requests from the origin {origin!r} are not allowed at {host!r}; "
+            "a reverse proxy must pass the Host header on unchanged"
+        )
     site = headers.get("sec-fetch-site", "none")
     is_visit = method == "GET" and headers.get("sec-fetch-mode") == "navigate"
     if site not in _OWN_SITES and not is_visit:
-        return "a page of somebody else has no business here"
+        return "requests from other sites are not allowed"
     return ""
 
 
-def _is_ours(host: str) -> bool:
-    """Return whether only this machine's owner controls what the host name resolves to."""
+def parse_hosts(text: str) -> frozenset[str]:
+    """Parse the value of ``--console-hosts``. Raises: InvalidRequest."""
+    names = frozenset(name.strip().lower() for name in text.split(",")) - {""}
+    for name in sorted(names):
+        if not _HOST_NAME.fullmatch(name) and not is_address(name):
+            raise InvalidRequest(
+                f"--console-hosts: {name!r} is not a host name; give names such as "
+                "ops.example.com, without a scheme, port, path or wildcard"
+            )
+    return names
+
+
+def _is_ours(host: str, hosts: Collection[str]) -> bool:
+    """Return whether only the operator controls what the host name resolves to."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
     except ValueError:
         return False
-    return name == "localhost" or name.endswith(".localhost") or is_address(name)
+    return name in hosts or name == "localhost" or name.endswith(".localhost") or is_address(name)
 
 
 def is_address(name: str) -> bool:

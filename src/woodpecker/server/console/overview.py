@@ -1,7 +1,8 @@
-"""The service as a whole: who takes part, how much goes through, what needs attention."""
+"""The service as a whole: its members, its throughput, and what needs attention."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -11,23 +12,31 @@ from woodpecker import __version__
 from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
-from woodpecker.errors import NotFound
+from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.history import SAMPLE_MS, History
 from woodpecker.streaming.core.node_state import node_state
-from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
+from woodpecker.streaming.requests import (
+    ClusterState,
+    DescribeCluster,
+    ListChannels,
+    NodeInfo,
+    PchannelInfo,
+)
 
 RECORDS_MS = 10_000.0
-MOST_LOGS = 16  # looked at for what a message survives; all pchannels are made alike
+COUNT_MS = 10_000.0
+MOST_LOGS = 16  # A sample is enough to find the mode, because all pchannels are created alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
 
 async def overview(backend: Backend, _: Asked) -> answers.Overview:
-    """The service at a glance: what goes through it, and what needs attention"""
+    """Summarize the service: throughput, durability, cost and what needs attention"""
     store = await backend.store()
     if not backend.view.has_service:
         return _of_store(store)
@@ -41,7 +50,8 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         coordinator=state.coordinator,
         members=sum(node.is_alive for node in state.nodes),
         members_gone=sum(not node.is_alive for node in state.nodes),
-        channels=sum(status.vchannels for status in serving),
+        channels=await backend.shared("channels", COUNT_MS, lambda: _count_channels(backend)),
+        partitions=sum(status.vchannels for status in serving),
         bytes_s=sum(status.bytes_s for status in serving),
         lag_ms=max((status.lag_ms for status in serving), default=0),
         memory_bytes=sum(status.memory_bytes for status in serving),
@@ -58,6 +68,40 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         cost_per_month=None if state.bill is None else round(state.bill.total, 2),
         max_cost_per_month=None if state.bill is None else state.bill.limit or None,
     )
+
+
+async def _count_channels(backend: Backend) -> int:
+    count, after, more = 0, "", True
+    while more:
+        page = await backend.ask(ListChannels(start_after=after), "count channels")
+        count += len(page.channels)
+        after, more = page.channels[-1].name if page.channels else "", page.more
+    return count
+
+
+async def history(backend: Backend, _: Asked) -> History:
+    """Get the throughput and latency of the last 30 minutes"""
+    return History(samples=list(backend.history.samples))
+
+
+async def record_history(backend: Backend) -> None:
+    """Take samples until the task is cancelled.
+
+    The coordinator answers from its memory, so this makes no requests to the store.
+    """
+    while True:
+        await backend.runtime.sleep_ms(SAMPLE_MS)
+        state = None
+        with suppress(WoodpeckerError):
+            state = await backend.ask(DescribeCluster(), "describe the service")
+        counters = _counters(backend)
+        acks = counters.ack_ms if counters else ()
+        backend.history.add(backend.runtime.now_us() // 1000, state, acks)
+
+
+def _by_number(row: answers.Member | answers.Journal | answers.Pchannel) -> str:
+    """Return a sort key that puts p2 before p10."""
+    return re.sub(r"\d+", lambda digits: digits[0].zfill(20), row.name)
 
 
 def _of_store(store: Client) -> answers.Overview:
@@ -80,19 +124,19 @@ def _of_store(store: Client) -> answers.Overview:
 
 
 async def members(backend: Backend, _: Asked) -> answers.Members:
-    """Who takes part: members, journals, and who has which channels"""
+    """List the members, the journals, and the logs with their leaders"""
     state, journals = await _look(backend, await backend.store())
     return answers.Members(
         coordinator=state.coordinator,
         epoch=state.epoch,
-        members=[_member(node, state.pchannels) for node in state.nodes],
-        journals=[_journal(record) for record in journals],
-        pchannels=[_pchannel(info) for info in state.pchannels],
+        members=sorted((_member(node, state.pchannels) for node in state.nodes), key=_by_number),
+        journals=sorted(map(_journal, journals), key=_by_number),
+        pchannels=sorted(map(_pchannel, state.pchannels), key=_by_number),
     )
 
 
 async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
-    """With what the journals have on record: in a bucket each look costs money, so it is a little older."""
+    """Return the service's state and its journals, which are cached because reading them costs money."""
     env = store.environment
 
     async def read() -> list[NodeRecord]:
@@ -104,7 +148,7 @@ async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[Nod
 
 
 async def _kinds(store: Client, logs: Sequence[str]) -> set[Kind]:
-    """Of the segments that are written now."""
+    """Return the kinds of the segments that are being written."""
     catalog, found = store.environment.catalog, set[Kind]()
     for name in logs[:MOST_LOGS]:
         with suppress(NotFound):
@@ -174,7 +218,7 @@ def _counters(backend: Backend) -> answers.Counters | None:
 
 
 def _read(registry: CollectorRegistry) -> tuple[dict[str, float], list[tuple[float, int]]]:
-    """Sums over all labels, and the buckets of acknowledgements, each for itself."""
+    """Return the counters summed over their labels, and the histogram of acknowledgements."""
     sums, bounds, counts = dict[str, float](), list[float](), list[int]()
     for family in registry.collect():
         if family.name.removeprefix(PREFIX) not in _COUNTED:

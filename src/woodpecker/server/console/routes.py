@@ -1,4 +1,4 @@
-"""The routes of /api/v1: one table, of which the server and the OpenAPI document are made."""
+"""The table of the routes of /api/v1, which drives both the server and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -20,6 +20,9 @@ from woodpecker.server.console import (
     logs,
     messages,
     overview,
+    partitions,
+    search,
+    sending,
     transactions,
 )
 from woodpecker.server.console.backend import Backend
@@ -27,6 +30,7 @@ from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.core.access import Right
 
 ROOT = "/api/v1"
+BODY = "body"
 STREAM_TYPE = "text/event-stream"
 
 _NAME = re.compile(r"\{(\w+)\}")
@@ -34,10 +38,12 @@ _NAME = re.compile(r"\{(\w+)\}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
-    """One route. ``work`` takes what was asked and gives the answer; its docstring is the summary.
+    """One route.
 
-    ``is_stream``: the work is a live one, and its answers are events. ``right``: who may ask; None: everybody who is
-    known, and the work looks further.
+    Attributes:
+        work: the handler. Its docstring is the route's summary in the OpenAPI document.
+        is_stream: whether the response is a stream of events.
+        right: the permission that is needed. With None, any user passes and the handler filters.
     """
 
     path: str
@@ -48,8 +54,14 @@ class Route:
     is_stream: bool = False
     right: Right | None = Right.OPERATE
 
+    @property
+    def body(self) -> type[msgspec.Struct] | None:
+        """The type of the request's JSON body, if it has one."""
+        found: type[msgspec.Struct] | None = get_type_hints(self.takes).get(BODY)
+        return found
+
     def match(self, path: str) -> dict[str, str] | None:
-        """The names in ``path``, still quoted; None: it is another one."""
+        """Return the percent-encoded names in ``path``, or None if it belongs to another route."""
         found = re.fullmatch(_NAME.sub(r"(?P<\1>[^/]+)", self.path), path)
         return None if found is None else found.groupdict()
 
@@ -67,17 +79,20 @@ def _route(
 
 
 async def login(backend: Backend, _: asked.Asked) -> answers.Login:
-    """A token for pages, instead of user and key (Basic) with each request"""
+    """Exchange a user's name and key, sent as Basic authentication, for a token"""
     return answers.Login(token=backend.reception.logins.begin(VISITOR.get()))
 
 
 ROUTES = (
     _route("/login", login, None, "POST"),
     _route("/overview", overview.overview),
+    _route("/history", overview.history),
     _route("/members", overview.members),
     _route("/channels", channels.list_channels, None),
     _route("/channels/{name}", channels.describe_channel, Right.READ),
-    _route("/channels/{name}/messages", messages.read_messages, Right.READ),
+    _route("/channels/{name}/partitions", partitions.list_partitions, Right.READ),
+    _route("/channels/{name}/messages", search.read_messages, Right.READ),
+    _route("/channels/{name}/messages", sending.send_message, Right.WRITE, "POST"),
     Route(
         path="/channels/{name}/tail",
         work=messages.tail,
@@ -105,8 +120,9 @@ ROUTES = (
 
 
 def document() -> dict[str, Any]:
-    """The OpenAPI document."""
+    """Return the OpenAPI document."""
     types = [answers.Error, *(route.gives for route in ROUTES)]
+    types += [route.body for route in ROUTES if route.body]
     _, parts = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
@@ -116,16 +132,20 @@ def document() -> dict[str, Any]:
         "info": {
             "title": "Woodpecker",
             "version": "1",
-            "description": "What the console shows, for scripts. Members and routes are only added.",
+            "description": "The API behind the console. Later versions only add routes and fields.",
         },
-        # The last one: none, as long as the service has neither users nor a secret.
+        # The empty entry allows no login, which works while there are no users and no secret.
         "security": [{"key": []}, {"token": []}, {}],
         "paths": paths,
         "components": {
             "schemas": dict(sorted(parts.items())),
             "securitySchemes": {
-                "key": {"type": "http", "scheme": "basic", "description": "user and key"},
-                "token": {"type": "http", "scheme": "bearer", "description": "of /login"},
+                "key": {"type": "http", "scheme": "basic", "description": "A user's name and key."},
+                "token": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "A token from /login.",
+                },
             },
         },
     }
@@ -133,27 +153,31 @@ def document() -> dict[str, Any]:
 
 def _operation(route: Route) -> dict[str, Any]:
     content = STREAM_TYPE if route.is_stream else "application/json"
-    return {
+    operation: dict[str, Any] = {
         "operationId": route.work.__name__,
         "summary": (route.work.__doc__ or "").strip(),
         "parameters": [_parameter(route, name, part) for name, part in _parameters(route)],
         "responses": {
             "200": {
-                "description": "each event" if route.is_stream else "the answer",
+                "description": "One event." if route.is_stream else "Success.",
                 "content": {content: {"schema": _reference(route.gives)}},
             },
             "default": {
-                "description": "what went wrong",
+                "description": "An error.",
                 "content": {"application/json": {"schema": _reference(answers.Error)}},
             },
         },
     }
+    if route.body:
+        body = {"application/json": {"schema": _reference(route.body)}}
+        operation["requestBody"] = {"required": True, "content": body}
+    return operation
 
 
 def _parameters(route: Route) -> list[tuple[str, dict[str, Any]]]:
     schema = msgspec.json.schema(route.takes)
     found = schema["$defs"][route.takes.__name__]["properties"]
-    return list(found.items())
+    return [(name, part) for name, part in found.items() if name != BODY]
 
 
 def _parameter(route: Route, name: str, schema: dict[str, Any]) -> dict[str, Any]:

@@ -19,16 +19,19 @@ from woodpecker.errors import (
     InvalidRequest,
     NotFound,
     OutOfRange,
+    Overloaded,
     Unavailable,
     WoodpeckerError,
 )
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
 from woodpecker.server.console.backend import Backend, View
 from woodpecker.server.console.login import VISITOR, AccessDenied, Visitor, visiting_user
 from woodpecker.server.console.messages import LiveTail
-from woodpecker.server.console.routes import ROOT, ROUTES, STREAM_TYPE, Route, document
+from woodpecker.server.console.overview import record_history
+from woodpecker.server.console.routes import BODY, ROOT, ROUTES, STREAM_TYPE, Route, document
 from woodpecker.server.http import Page, Request, Stream
 from woodpecker.streaming.core.access import Right, possible_topic
 from woodpecker.streaming.requests import Locate
@@ -53,11 +56,14 @@ HEADERS = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
+# nginx would otherwise hold events back until its buffer is full.
+STREAM_HEADERS = {**HEADERS, "X-Accel-Buffering": "no"}
 STATUS: tuple[tuple[type[WoodpeckerError], int], ...] = (
     (InvalidRequest, 400),
     (NotFound, 404),
     (Conflict, 409),
     (OutOfRange, 410),
+    (Overloaded, 429),
     (Unavailable, 503),
 )
 
@@ -79,19 +85,24 @@ class Console:
         self._loop = asyncio.get_running_loop()
         self._backend = Backend(view, runtime)
         self._closed = closed
+        self._tasks: list[asyncio.Task[None]] = []
+        if view.has_service and not closed:
+            self._tasks.append(runtime.spawn(record_history(self._backend), "record history"))
 
     def let_in(self, visitor: Visitor) -> str:
-        """A token for somebody who is known otherwise."""
+        """Issue a token for a visitor who was authenticated in another way."""
         return self._backend.reception.logins.begin(visitor)
 
     async def close(self) -> None:
-        """Let go of the service."""
+        """Stop recording the history, and disconnect from the service."""
+        await cancel_and_wait(*self._tasks)
         await self._backend.close()
 
     def answer(self, request: Request) -> Page | Stream:
         """See ``Site``."""
         try:
-            why_not = origin_check.why_not(request.method, request.headers) or self._closed
+            hosts = self._backend.view.hosts
+            why_not = self._closed or origin_check.why_not(request.method, request.headers, hosts)
             if why_not:
                 return _problem(403, "denied", why_not)
             if request.path == ROOT or request.path.startswith(f"{ROOT}/"):
@@ -104,7 +115,7 @@ class Console:
             return _problem(status, error.code, str(error))
         except Exception:  # noqa: BLE001  whatever it is, the next request is served
             _log.exception("%s %s failed", request.method, request.path)
-            return _problem(500, "bug", "a bug: see the log of the process")
+            return _problem(500, "bug", "internal error: see the member's log")
 
     # --- the API ---
 
@@ -115,7 +126,7 @@ class Console:
         for route in ROUTES:
             names = route.match(path)
             if names is not None and route.method == request.method.replace("HEAD", "GET"):
-                wanted = _asked(route, names, request.query)
+                wanted = _asked(route, names, request)
                 if route.is_stream and request.method == "HEAD":
                     return _json(None)
                 visit = Visit(
@@ -123,20 +134,20 @@ class Console:
                 )
                 found = self._run(visit.work())
                 return self._stream(visit, found) if route.is_stream else _json(found)
-        raise NotFound(f"{request.method} {request.path} is no route: see {ROOT}/openapi.json")
+        raise NotFound(f"{request.method} {request.path} is not a route: see {ROOT}/openapi.json")
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """In the event loop. Raises: what it raises; Unavailable: it takes too long."""
+        """Run ``work`` on the event loop. Raises: its error, or Unavailable if it takes too long."""
         try:
             future = asyncio.run_coroutine_threadsafe(work, self._loop)
         except RuntimeError as error:  # the loop is closed
             work.close()
-            raise Unavailable("this process ends") from error
+            raise Unavailable("this member is shutting down") from error
         try:
             return future.result(ANSWER_S)
         except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError) as error:
             future.cancel()
-            raise Unavailable(f"no answer within {ANSWER_S:.0f} s: try again") from error
+            raise Unavailable(f"no response within {ANSWER_S:.0f} s: try again") from error
 
     def _stream(self, visit: Visit, live: LiveTail) -> Stream:
         events = _Events(
@@ -144,7 +155,7 @@ class Console:
             why_ended=lambda: live.error,
             leave=lambda: self._run(visit.leave()),
         )
-        return Stream(chunks=events, content_type=STREAM_TYPE, headers=HEADERS)
+        return Stream(chunks=events, content_type=STREAM_TYPE, headers=STREAM_HEADERS)
 
 
 class Visit:
@@ -241,17 +252,30 @@ class _Events:
         return b": nothing new\n\n"
 
 
-def _asked(route: Route, names: Mapping[str, str], query: str) -> object:
-    """Raises: InvalidRequest."""
-    given = {name: unquote(value) for name, value in names.items()}
-    for name, value in parse_qsl(query, keep_blank_values=True):
+def _asked(route: Route, names: Mapping[str, str], request: Request) -> object:
+    """Parse the request's parameters and body. Raises: InvalidRequest."""
+    given: dict[str, object] = {name: unquote(value) for name, value in names.items()}
+    for name, value in parse_qsl(request.query, keep_blank_values=True):
         if name in given:
             raise InvalidRequest(f"{name} is given twice")
         given[name] = value
     try:
+        if route.body:
+            given[BODY] = _body(request, route.body)
         return msgspec.convert(given, route.takes, strict=False)
     except msgspec.ValidationError as error:
         raise InvalidRequest(str(error)) from None
+
+
+def _body(request: Request, kind: type[msgspec.Struct]) -> msgspec.Struct:
+    """Decode the JSON body. Raises: InvalidRequest."""
+    # A form on another site cannot send this type, even from a browser that omits Origin.
+    if request.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
+        raise InvalidRequest("send the body with the header Content-Type: application/json")
+    try:
+        return msgspec.json.decode(request.body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidRequest(f"the request's body is invalid: {error}") from None
 
 
 def _json(value: object, status: int = 200) -> Page:
@@ -272,10 +296,10 @@ def _event(name: str, value: object) -> bytes:
 
 
 def _static(path: str) -> Page:
-    """A file of the pages. Raises: NotFound."""
+    """Return a static file. Raises: NotFound."""
     found = _files().get("index.html" if path == "/" else path.removeprefix("/static/"))
     if found is None:
-        raise NotFound(f"there is no page {path!r}; the console is at /, its data below {ROOT}")
+        raise NotFound(f"there is no page {path!r}; the console is at / and its API at {ROOT}")
     return Page(body=found.read_bytes(), content_type=TYPES[found.suffix], headers=HEADERS)
 
 

@@ -28,7 +28,7 @@ class Transactions(Answer):
 
 
 async def list_transactions(backend: Backend, _: Asked) -> Transactions:
-    """Kafka's unfinished transactions, of the transactional ids that the user may use"""
+    """List the open Kafka transactions whose ids the user may use"""
     key = f"transactions of {visiting_user()}"
     return await backend.shared(key, SHARED_MS, lambda: _look(backend))
 

@@ -215,6 +215,11 @@ class StreamingRole:
         """Whether the console may make changes."""
         return self._settings.console_writes
 
+    @property
+    def console_hosts(self) -> frozenset[str]:
+        """The host names under which the console may be opened, besides localhost."""
+        return self._settings.console_hosts
+
     def gate(self) -> UsersOnly:
         """Return the console's access policy. Raises: Unavailable: the process is starting."""
         if self.member is None:
@@ -372,6 +377,7 @@ async def _warn_of_unapplied(
 def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
     """Create a member's console, which the process closes. Call this on the event loop."""
     base = process.base
+    assert base.http is not None
     named = {"--store": base.store, "--metadata": base.metadata, "--buffer": base.buffer}
     view = View(
         store=process.store,
@@ -382,23 +388,25 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         options=tuple(word for name, value in named.items() if value for word in (name, value)),
         access=base.access,
         may_change=role.may_change,
+        hosts=role.console_hosts,
+        is_remote=not is_loopback(base.http[0]),
     )
-    console = Console(view, process.runtime, closed=_why_closed(base))
+    console = Console(view, process.runtime, closed=_why_closed(view, base.http[0]))
     process.parts.push_async_callback(console.close)
     return console
 
 
-def _why_closed(base: ProcessBase) -> str:
-    """Return why the console is disabled, or "" if HTTP listens on loopback.
+def _why_closed(view: View, host: str) -> str:
+    """Return why the console is disabled, or "" if it is enabled.
 
-    The console sends messages and keys in clear text, so they must not leave this machine.
+    The console sends messages and keys in clear text, so they leave this machine only if the
+    operator has named a proxy's host.
     """
-    assert base.http is not None
-    if is_loopback(base.http[0]):
+    if not view.is_remote or view.hosts:
         return ""
     return (
-        f"{base.http[0]} can be reached from other machines: let --http listen on 127.0.0.1, and come by "
-        "`ssh -L`"
+        f"the console is disabled because other machines can reach {host}: set --http to 127.0.0.1 "
+        "and use `ssh -L`, or put a reverse proxy in front and set --console-hosts"
     )
 
 

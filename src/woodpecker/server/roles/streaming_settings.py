@@ -14,6 +14,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
+from woodpecker.server.console.origin_check import parse_hosts
 from woodpecker.server.process import is_on
 from woodpecker.server.roles.kafka import KafkaSettings, make_kafka_settings
 from woodpecker.streaming.member import Roles
@@ -57,6 +58,7 @@ class ProcessSettings:
     stream: StreamSettings | None
     access: Access
     console_writes: bool = False
+    console_hosts: frozenset[str] = frozenset()
     chosen: Mapping[str, int] = field(default_factory=dict)
     when_lost: str = "another process goes by its name; give each node one of its own"
     kafka: KafkaSettings | None = None
@@ -120,6 +122,7 @@ def make_settings(
         direct_port=values.get("direct_port"),
         workers=_workers(values) if node else 1,
         console_writes=values.get("console") == "write",
+        console_hosts=parse_hosts(values.get("console_hosts") or ""),
         kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
     )
 

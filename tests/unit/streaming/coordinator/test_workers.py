@@ -50,7 +50,7 @@ async def test_draining_a_member_drains_its_workers():
     await world.until(world.all_assigned)
     assert await owners(world) == {"b": 3}
     assert [need.text for need in needs_of(await world.state(), [])] == [
-        "Member a is drained and can be ended."
+        "Member a is drained and can be stopped."
     ]
     await world.ask(Drain(node="a", draining=False))
     await world.sleep(30)

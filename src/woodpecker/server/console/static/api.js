@@ -1,12 +1,14 @@
-// The way to /api/v1: answers once, again and again, or live. A page that nobody sees asks for nothing.
+// Requests to /api/v1: single, repeated, or as a stream of events. A hidden page makes no requests.
 
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
-const ROOT = "/api/v1";
-const TOKEN = "woodpecker token"; // in the storage of this address and port, which no other page reads
+// The path is relative, so that a reverse proxy can put the console under any prefix.
+const ROOT = "api/v1";
+// Each console under the same host name has its own login.
+const TOKEN = `woodpecker token ${location.pathname}`;
 const AGAIN_MS = 1500;
 
-// Told with a message when somebody must say who he is.
+// Called with a message when the user has to log in.
 export const gate = { turnedAway: () => {} };
 
 // `woodpecker ui` prints a link that ends with #key=...
@@ -43,11 +45,11 @@ async function send(path, options = {}) {
     reply = await fetch(ROOT + path, { ...options, headers });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Refused("away", "the process does not answer");
+    throw new Refused("away", "the member does not respond");
   }
   if (reply.ok) return reply;
   const found = await reply.json().catch(() => null);
-  const problem = found?.error ?? { code: "away", message: `status ${reply.status}` };
+  const problem = found?.error ?? { code: "away", message: `the server responded with status ${reply.status}` };
   if (problem.code === "login") gate.turnedAway(problem.message);
   throw new Refused(problem.code, problem.message);
 }
@@ -141,7 +143,7 @@ export function useEvents(route, isOn, onMessages) {
           }
         } catch (error) {
           if (signal.aborted) return;
-          setTrouble(`${error.message}; trying again`);
+          setTrouble(`${error.message}; reconnecting`);
         }
         await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
       }

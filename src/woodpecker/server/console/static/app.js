@@ -4,14 +4,18 @@ import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.j
 import { gate, isKnown, logout } from "./api.js";
 import { ChannelPage, ChannelsPage } from "./channels.js";
 import { DoctorPage } from "./doctor.js";
+import { GroupPage, GroupsPage } from "./groups.js";
 import { LoginPage } from "./login.js";
 import { LogPage, LogsPage } from "./logs.js";
 import { MembersPage } from "./members.js";
 import { OverviewPage } from "./overview.js";
+import { TransactionsPage } from "./transactions.js";
 
 const PAGES = [
   ["", "Overview", OverviewPage],
   ["channels", "Channels", ChannelsPage, ChannelPage],
+  ["groups", "Groups", GroupsPage, GroupPage],
+  ["transactions", "Transactions", TransactionsPage],
   ["logs", "Logs", LogsPage, LogPage],
   ["members", "Members", MembersPage],
   ["doctor", "Doctor", DoctorPage],
@@ -24,7 +28,7 @@ function place() {
 
 function App() {
   const [at, setAt] = useState(place);
-  const [stranger, setStranger] = useState(""); // why he must log in
+  const [stranger, setStranger] = useState(""); // why the user has to log in
   const main = useRef(null);
   gate.turnedAway = setStranger;
   useEffect(() => {
@@ -44,10 +48,10 @@ function App() {
   }, [at.name, title]);
   return html`
     <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), main.current.focus())}>
-      To the page
+      Skip to content
     </a>
     <header>
-      <a class="brand" href="#/"><img src="/static/icon.svg" alt="" width="22" height="22" />Woodpecker</a>
+      <a class="brand" href="#/"><img src="static/icon.svg" alt="" width="22" height="22" />Woodpecker</a>
       <nav aria-label="Pages">
         ${PAGES.map(
           ([page, name]) => html`<a

@@ -46,17 +46,17 @@ export function Change({ label, title, route, values = {}, field }) {
               onInput=${(event) => (setValue(event.target.value), setFound(null), setTyped(""))}
             />
           </label>
-          ${!found && html`<button disabled=${isBusy || !value}>${isBusy ? "Looking …" : "What would it do?"}</button>`}
+          ${!found && html`<button disabled=${isBusy || !value}>${isBusy ? "Counting …" : "Preview"}</button>`}
         </div>`}
         ${found && html`<div aria-live="polite">
           <p><${Text} value=${found.effect} /></p>
           <${Command} text=${found.command} />
         </div>`}
         ${found && !found.is_done && !found.may_change && html`<p class="lead">
-          This console only reads. Run the command, or start the service with <code>--console write</code>.
+          This console is read-only. Run the command, or start the service with <code>--console write</code>.
         </p>`}
         ${found && !found.is_done && found.may_change && html`<div class="tools confirm">
-          <label><span>Type <b><${Text} value=${found.confirm} /></b> to do it</span>
+          <label><span>Type <b><${Text} value=${found.confirm} /></b> to confirm</span>
             <input autocomplete="off" value=${typed} onInput=${(event) => setTyped(event.target.value)} />
           </label>
           <button class="danger" disabled=${isBusy || typed !== found.confirm}>

@@ -1,4 +1,4 @@
-// Lines over the time since the page was opened.
+// Line charts over time.
 
 import { html, useEffect, useRef } from "./vendor/htm-preact.js";
 
@@ -27,13 +27,13 @@ function options(width, lines, format, isBinary) {
     height: HEIGHT,
     legend: { show: false },
     cursor: { show: false },
-    padding: [6, 4, 0, 0],
+    padding: [6, 24, 0, 0],
     scales: {
-      x: { time: true, range: (_, first, last) => [Math.min(first, last - LEAST_S), last] },
-      y: { range: (_, low, high) => [0, Math.max(high * 1.15, 1)] },
+      x: { time: true, range: timeRange },
+      y: { range: (_, low, high) => [0, Math.max((high ?? 0) * 1.15, 1)] },
     },
     axes: [
-      { ...axis, size: 20, space: 100, grid: { show: false }, values: (_, marks) => marks.map(clock) },
+      { ...axis, size: 24, gap: 10, space: 100, grid: { show: false }, values: clocks },
       {
         ...axis,
         size: 60,
@@ -48,15 +48,30 @@ function options(width, lines, format, isBinary) {
         stroke: colour(line.colour),
         fill: line.isFilled ? `${colour(line.colour)}22` : undefined,
         width: 1.5,
-        points: { show: false },
+        // A value between two gaps has no line, so it needs a dot.
+        points: { show: false, size: 4, fill: colour(line.colour), filter: lonePoints },
       })),
     ],
   };
 }
 
-const clock = (seconds) =>
-  seconds < 1e6 ? "" : // nothing to show yet
-  new Date(seconds * 1000).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+// The axis ends at the newest point, or now if there is none. uPlot's own range for a single point spans years.
+function timeRange(plot) {
+  const times = plot.data[0];
+  const last = times.at(-1) ?? Date.now() / 1000;
+  return [Math.min(times[0] ?? last, last - LEAST_S), last];
+}
+
+// Seconds are shown only if the ticks are less than a minute apart.
+function clocks(_, marks) {
+  const second = marks.some((mark) => mark % 60) ? "2-digit" : undefined;
+  return marks.map((mark) => new Date(mark * 1000).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", second }));
+}
+
+function lonePoints(plot, line) {
+  const values = plot.data[line];
+  return values.flatMap((value, at) => (value != null && values[at - 1] == null && values[at + 1] == null ? [at] : []));
+}
 
 // `lines`: what each is called, its colour, and `now`, its newest value in words, which screen readers hear too.
 export function Chart({ title, points, lines, format, isBinary }) {
@@ -98,6 +113,6 @@ export function Chart({ title, points, lines, format, isBinary }) {
         </span>`,
       )}
     </figcaption>
-    <div ref=${place} role="img" aria-label=${`${title}, since this page was opened`}></div>
+    <div ref=${place} role="img" aria-label=${`Graph: ${title}`}></div>
   </figure>`;
 }

@@ -23,11 +23,12 @@ export function DoctorPage() {
   return html`
     <h1>Doctor</h1>
     <p class="lead">
-      Tries what Woodpecker needs of its store, and measures it: some seconds of small writes, which are removed again.
+      Checks that the store has the features that Woodpecker needs, and measures its latency. The test writes
+      small objects for a few seconds and then deletes them.
     </p>
     <div class="tools">
       <button type="button" class="main" disabled=${isBusy} onClick=${run}>
-        ${isBusy ? "Trying …" : found ? "Try again" : "Try the store"}
+        ${isBusy ? "Testing …" : found ? "Test again" : "Test the store"}
       </button>
       <${Command} text="woodpecker doctor" />
     </div>
@@ -44,7 +45,7 @@ export function DoctorPage() {
           columns=${[
             ["Check", (check) => check.name],
             ["Result", (check) => html`<${State} kind=${KINDS[check.ok][0]}>${KINDS[check.ok][1]}<//>`],
-            ["Detail", (check) => html`<${Text} value=${check.detail} />`],
+            ["Detail", (check) => html`<${Text} value=${check.detail} />`, "wraps"],
           ]}
         />`}
     </div>

@@ -3,6 +3,7 @@
 import { html, useState } from "./vendor/htm-preact.js";
 import { query, usePoll } from "./api.js";
 import { Table, Trouble } from "./parts.js";
+import { byNumber } from "./text.js";
 
 // `route` answers with the rows in its member `rows`; `empty`: what is said without any, by whether one searches.
 export function Listing({ title, route, rows, everyMs, keyOf, empty, columns }) {
@@ -13,7 +14,7 @@ export function Listing({ title, route, rows, everyMs, keyOf, empty, columns }) 
   return html`
     <h1>${title}</h1>
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
-      <label>Name begins with
+      <label>Name starts with
         <input
           type="search"
           value=${prefix}
@@ -25,7 +26,7 @@ export function Listing({ title, route, rows, everyMs, keyOf, empty, columns }) 
     ${found && html`<${Table}
       label=${title}
       keyOf=${keyOf}
-      rows=${found[rows]}
+      rows=${[...found[rows]].sort((one, other) => byNumber(one.name, other.name))}
       empty=${empty(prefix !== "")}
       columns=${columns}
     />`}

@@ -1,4 +1,4 @@
-// Who are you?
+// The login form.
 
 import { html, useState } from "./vendor/htm-preact.js";
 import { login } from "./api.js";
@@ -24,9 +24,9 @@ export function LoginPage({ message, onDone }) {
     <p class="lead"><${Text} value=${message} /></p>
     <form onSubmit=${send}>
       <label>User<input name="user" autocomplete="username" autocapitalize="none" /></label>
-      <p class="hint">Empty: the key is the secret of the service.</p>
+      <p class="hint">To log in with the cluster's secret, leave the user empty.</p>
       <label>Key<input name="key" type="password" autocomplete="current-password" required /></label>
-      <button class="main" disabled=${isBusy}>${isBusy ? "Looking …" : "Log in"}</button>
+      <button class="main" disabled=${isBusy}>${isBusy ? "Logging in …" : "Log in"}</button>
     </form>
     ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
   </div>`;

@@ -4,7 +4,7 @@ import { html, useState } from "./vendor/htm-preact.js";
 import { path, query, usePoll } from "./api.js";
 import { Listing } from "./listing.js";
 import { Facts, State, Table, Text, Trouble } from "./parts.js";
-import { bytes, count, fromBase64, hex, moment, span, time, visible } from "./text.js";
+import { byNumber, bytes, count, fromBase64, hex, moment, span, time, visible } from "./text.js";
 
 const KINDS = { open: "good", closed: "notice", sealed: "plain" };
 
@@ -14,13 +14,13 @@ export const LogsPage = () => html`<${Listing}
   rows="logs"
   everyMs=${10_000}
   keyOf=${(log) => log.name}
-  empty=${() => "No logs."}
+  empty=${() => "There are no logs."}
   columns=${[
     ["Log", (log) => html`<a href=${`#/logs/${encodeURIComponent(log.name)}`}><${Text} value=${log.name} /></a>`],
     ["Mode", (log) => log.mode],
     ["State", (log) => (log.is_ended ? "ended" : "")],
     ["Segments", (log) => count(log.segments), "number"],
-    ["Closed segments hold", (log) => bytes(log.stored_bytes), "number"],
+    ["Size of closed segments", (log) => bytes(log.stored_bytes), "number"],
     ["Created", (log) => moment(log.created_at_ms)],
   ]}
 />`;
@@ -35,15 +35,16 @@ export function LogPage({ name }) {
     ${found && html`
       <${Facts}
         facts=${[
-          ["entries", `${count(found.first_seq)} to ${count(found.tail)} (exclusive)`],
-          ["mode", found.log.mode],
-          ["state", found.log.is_ended ? "ended" : "open"],
-          ["closed segments hold", bytes(found.log.stored_bytes)],
-          ["writer's epoch", found.epoch],
-          ["created", moment(found.log.created_at_ms)],
+          ["First seq", count(found.first_seq)],
+          ["Next seq", count(found.tail)],
+          ["Mode", found.log.mode],
+          ["State", found.log.is_ended ? "ended" : "open"],
+          ["Size of closed segments", bytes(found.log.stored_bytes)],
+          ["Writer epoch", found.epoch],
+          ["Created", moment(found.log.created_at_ms)],
         ]}
       />
-      ${found.losses.map((loss) => html`<p class="trouble">Lost, as accepted: <${Text} value=${loss} /></p>`)}
+      ${found.losses.map((loss) => html`<p class="trouble">An operator accepted the loss of entries <${Text} value=${loss} /></p>`)}
       <h2>Segments</h2>
       <${TimeLine} segments=${found.segments} />
       <${Segments} segments=${found.segments} />
@@ -51,11 +52,11 @@ export function LogPage({ name }) {
         <${Table}
           label="Cursors"
           keyOf=${(cursor) => cursor.name}
-          rows=${found.cursors}
+          rows=${[...found.cursors].sort((one, other) => byNumber(one.name, other.name))}
           columns=${[
             ["Cursor", (cursor) => html`<${Text} value=${cursor.name} />`],
             ["Position", (cursor) => count(cursor.position), "number"],
-            ["Entries before it", (cursor) => count(cursor.lag), "number"],
+            ["Lag", (cursor) => count(cursor.lag), "number"],
           ]}
         />`}
       <${Entries} name=${name} />
@@ -97,12 +98,12 @@ const Segments = ({ segments }) => html`<${Table}
   columns=${[
     ["Segment", (each) => each.id],
     ["State", (each) => html`<${State} kind=${KINDS[each.state]}>${each.state}<//>`],
-    ["Kind", (each) => each.kind],
+    ["Mode", (each) => each.kind],
     ["First seq", (each) => count(each.first_seq), "number"],
     ["Entries", (each) => (each.end_seq === null ? "" : count(each.end_seq - each.first_seq)), "number"],
     ["Size", (each) => (each.end_seq === null ? "" : bytes(each.size_bytes)), "number"],
     ["Opened", (each) => (each.opened_at_ms ? time(each.opened_at_ms) : "")],
-    ["Where", (each) => html`<span class="where"><${Text} value=${each.where} /></span>`],
+    ["Location", (each) => html`<span class="where"><${Text} value=${each.where} /></span>`],
   ]}
 />`;
 
@@ -131,8 +132,8 @@ function Entries({ name }) {
     />`}
     <div class="pages">
       ${first > 0 &&
-      html`<button type="button" onClick=${() => setFrom(String(Math.max(0, first - 50)))}>Earlier</button>`}
+      html`<button type="button" onClick=${() => setFrom(String(Math.max(0, first - 50)))}>Older</button>`}
       ${found && !found.is_end &&
-      html`<button type="button" onClick=${() => setFrom(String(found.next))}>Later</button>`}
+      html`<button type="button" onClick=${() => setFrom(String(found.next))}>Newer</button>`}
     </div>`;
 }

@@ -1,4 +1,4 @@
-// Who takes part in the service.
+// The members of the service, their journals, and the logs that they lead.
 
 import { html } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
@@ -27,8 +27,8 @@ export function MembersPage() {
           ["Member", name],
           ["State", state],
           ["Logs", (each) => each.pchannels, "number"],
-          ["Written", (each) => `${bytes(each.bytes_s)}/s`, "number"],
-          ["Behind", (each) => milliseconds(each.lag_ms), "number"],
+          ["Write rate", (each) => `${bytes(each.bytes_s)}/s`, "number"],
+          ["Write delay", (each) => milliseconds(each.lag_ms), "number"],
           ["Memory", (each) => bytes(each.memory_bytes), "number"],
           ["Address", (each) => each.address],
           ["Zone", (each) => each.zone],
@@ -38,7 +38,7 @@ export function MembersPage() {
             title=${`Drain member ${each.name}`}
             route=${`${path("members", each.name)}/drain`}
           />`],
-          ["Waits for", (each) => each.waits_for && html`<${Text} value=${each.waits_for} />`],
+          ["Waiting for", (each) => each.waits_for && html`<${Text} value=${each.waits_for} />`],
         ]}
       />
       ${found.journals.length > 0 && html`<h2>Journals</h2>
@@ -49,28 +49,28 @@ export function MembersPage() {
           columns=${[
             ["Journal", name],
             ["State", state],
-            ["Not sealed", (each) => bytes(each.unsealed_bytes), "number"],
+            ["Not yet uploaded", (each) => bytes(each.unsealed_bytes), "number"],
             ["Segments", (each) => count(each.unsealed_segments), "number"],
-            ["Pressure", (each) => ["none", "fills up", "full"][each.pressure] ?? each.pressure],
+            ["Disk", (each) => ["ok", "filling up", "full"][each.pressure] ?? each.pressure],
             ["Address", (each) => each.address],
             ["Zone", (each) => each.zone],
-            ["Last beat", (each) => time(each.beat_at_ms)],
+            ["Last heartbeat", (each) => time(each.beat_at_ms)],
           ]}
         />`}
-      <h2>Logs of channels</h2>
+      <h2>Logs and their leaders</h2>
       <${Table}
-        label="Logs of channels"
+        label="Logs and their leaders"
         keyOf=${(each) => each.name}
         rows=${found.pchannels}
         columns=${[
           ["Log", (each) => html`<a href=${`#/logs/${each.log}`}>${each.name}</a>`],
           ["State", (each) => html`<${State} kind=${each.state === "serving" ? "good" : "problem"}>${each.state}<//>`],
-          ["Member", (each) => each.member],
-          ["Channels", (each) => count(each.channels), "number"],
-          ["Written", (each) => `${bytes(each.bytes_s)}/s`, "number"],
-          ["Behind", (each) => milliseconds(each.lag_ms), "number"],
+          ["Leader", (each) => each.member],
+          ["Partitions", (each) => count(each.channels), "number"],
+          ["Write rate", (each) => `${bytes(each.bytes_s)}/s`, "number"],
+          ["Write delay", (each) => milliseconds(each.lag_ms), "number"],
           ["Term", (each) => each.term, "number"],
-          ["Why", (each) => each.why && html`<${Text} value=${each.why} />`],
+          ["Reason", (each) => each.why && html`<${Text} value=${each.why} />`],
         ]}
       />
     `}

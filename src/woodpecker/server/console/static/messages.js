@@ -1,8 +1,9 @@
 // Messages of a channel: the newest, from a place on, or live.
 
-import { html, useState } from "./vendor/htm-preact.js";
+import { html, useEffect, useState } from "./vendor/htm-preact.js";
 import { ask, path, query, useEvents, usePoll } from "./api.js";
 import { State, Text, Trouble } from "./parts.js";
+import { Send } from "./send.js";
 import { bytes, count, fromBase64, hex, time, visible } from "./text.js";
 
 const SHOWN = 100; // rows; the live tail drops older ones
@@ -11,54 +12,107 @@ const WHOLE_BYTES = 1 << 20;
 const LINE = 240; // characters of a payload in its row
 const FORMS = ["text", "JSON", "hex"];
 
-// `mode`: stored, live, or paused: what came live stays to be read.
-export function MessagesPart({ name, partitions }) {
-  const [wanted, setWanted] = useState({ from: "", before: "", key: "", type: "", partition: "0" });
+// `mode` is stored, live or paused. Paused keeps the messages of the live tail on the page.
+export function MessagesPart({ name, found }) {
+  const partitions = found.channel.partitions;
+  const [wanted, setWanted] = useState({ from: "", before: "", key: "", text: "", type: "", partition: "" });
+  const [round, setRound] = useState(0); // a new round reads again, even if the form is unchanged
   const [mode, setMode] = useState("stored");
   const [form, setForm] = useState("text");
-  const look = (event) => {
-    event.preventDefault();
-    const { from, key, type, partition = "0" } = Object.fromEntries(new FormData(event.target));
-    setMode("stored");
-    setWanted({ from, key, type, partition, before: "" });
+  const apply = (fields, next) => {
+    const { from, key, text, type, partition = "" } = Object.fromEntries(new FormData(fields));
+    setMode(next);
+    setWanted({ from, key, text, type, partition, before: "" });
+    if (next === "stored" || mode === "stored") setRound(round + 1);
   };
+  const isAll = partitions > 1 && wanted.partition === "";
+  const isSearch = wanted.text || (isAll && (wanted.key || wanted.type || wanted.from));
+  const shared = { key: round, name, wanted, form, isAll, partitions };
   return html`<section aria-label="Messages">
-    <form class="tools" onSubmit=${look}>
-      <label>From <input name="from" value=${wanted.from} placeholder="newest" list="places" /></label>
-      <datalist id="places">
-        <option value="earliest">the first that is kept</option>
-        <option value="10m">ten minutes ago</option>
-        <option value="1h">an hour ago</option>
-      </datalist>
-      <label>Key <input name="key" value=${wanted.key} placeholder="any" /></label>
-      <label>Type <input name="type" value=${wanted.type} placeholder="any" /></label>
-      ${partitions > 1 &&
-      html`<label>Partition
-        <input name="partition" type="number" min="0" max=${partitions - 1} value=${wanted.partition} />
-      </label>`}
-      <button>Show</button>
-      <button type="button" class="main" onClick=${() => setMode(mode === "live" ? "paused" : "live")}>
-        ${mode === "live" ? "Pause" : mode === "paused" ? "Go on" : "Live"}
-      </button>
+    <div class="tools">
+      <form class="tools filter" onSubmit=${(event) => (event.preventDefault(), apply(event.target, "stored"))}>
+        <label>From <input name="from" placeholder="any time" list="places" /></label>
+        <datalist id="places">
+          <option value="earliest">the oldest message</option>
+          <option value="10m">ten minutes ago</option>
+          <option value="1h">an hour ago</option>
+        </datalist>
+        <label>Key <input name="key" placeholder="any" /></label>
+        <label>Payload contains <input name="text" placeholder="anything" /></label>
+        <label>Type <input name="type" placeholder="any" /></label>
+        ${partitions > 1 &&
+        html`<label>Partition <input name="partition" type="number" min="0" max=${partitions - 1} placeholder="all" /></label>`}
+        <button>Search</button>
+        <button type="button" class="main" onClick=${(event) => apply(event.target.form, mode === "live" ? "paused" : "live")}>
+          ${mode === "live" ? "Pause" : mode === "paused" ? "Resume" : "Live"}
+        </button>
+      </form>
+      ${found.may_change && html`<${Send} name=${name} partitions=${partitions} onSent=${() => mode === "stored" && setRound((last) => last + 1)} />`}
       <fieldset>
-        <legend>Payload as</legend>
+        <legend>Show as</legend>
         ${FORMS.map(
           (each) => html`<label>
             <input type="radio" name="form" checked=${form === each} onChange=${() => setForm(each)} />${each}
           </label>`,
         )}
       </fieldset>
-    </form>
-    ${mode === "stored"
-      ? html`<${Stored} name=${name} wanted=${wanted} form=${form} onPage=${setWanted} />`
-      : html`<${Live}
-          name=${name}
-          wanted=${wanted}
-          isOn=${mode === "live"}
-          form=${form}
-          onLeave=${() => setMode("stored")}
-        />`}
+    </div>
+    ${mode !== "stored"
+      ? html`<${Live} ...${shared} isOn=${mode === "live"} onLeave=${() => setMode("stored")} />`
+      : isSearch
+        ? html`<${Search} ...${shared} />`
+        : html`<${Stored} ...${shared} onPage=${setWanted} />`}
   </section>`;
+}
+
+// Repeats bounded requests until a page is full, the search has reached the end, or the user stops it.
+function useSearch(route, wanted) {
+  const [state, setState] = useState({ next: wanted.from || "earliest", messages: [], searched: 0, held: [], isOn: true });
+  useEffect(() => {
+    if (!state.isOn) return undefined;
+    const leaving = new AbortController();
+    const limit = SHOWN - state.messages.length;
+    ask(route + query({ ...wanted, from: state.next, limit }), { signal: leaving.signal }).then(
+      (page) => setState({
+        next: page.next,
+        messages: [...state.messages, ...page.messages],
+        searched: state.searched + page.searched,
+        held: [...state.held, ...page.open_transactions],
+        isEnd: page.is_end,
+        isOn: !page.is_end && page.messages.length < limit,
+      }),
+      (error) => error.name !== "AbortError" && setState({ ...state, isOn: false, error }),
+    );
+    return () => leaving.abort();
+  }, [state]);
+  const resume = () =>
+    setState({ ...state, messages: state.messages.length < SHOWN ? state.messages : [], isOn: true, error: null });
+  return [state, () => setState({ ...state, isOn: false }), resume];
+}
+
+function Search({ name, wanted, form, isAll, partitions }) {
+  const [state, stop, resume] = useSearch(path("channels", name, "messages"), { ...wanted, all_partitions: isAll || "" });
+  const at = isAll && state.next.includes("/") ? ` in partition ${parseInt(state.next, 10)}` : "";
+  const whole = isAll ? `all ${count(partitions)} partitions` : "the partition";
+  const status = state.isEnd ? `Reached the end of ${whole}` : state.isOn ? `Searching${at} …` : `Paused${at}, before the end`;
+  return html`
+    <p class="live" role="status">
+      <${State} kind=${state.isEnd ? "good" : "notice"}>${status}<//>
+      <span>${count(state.searched)} messages searched, ${count(state.messages.length)} shown</span>
+      ${!state.isEnd && html`<button type="button" class="quiet" onClick=${state.isOn ? stop : resume}>
+        ${state.isOn ? "Stop" : "Continue"}
+      </button>`}
+      ${state.held.length > 0 &&
+      html`<span>An open transaction hides newer messages in these partitions: ${state.held.join(", ")}</span>`}
+    </p>
+    <${Trouble} state=${state} />
+    <${Rows}
+      name=${name}
+      messages=${[...state.messages].sort((one, other) => one.tick - other.tick)}
+      form=${form}
+      empty=${state.isEnd ? "No message matches." : "No match so far."}
+    />
+  `;
 }
 
 function Live({ name, wanted, isOn, form, onLeave }) {
@@ -72,40 +126,43 @@ function Live({ name, wanted, isOn, form, onLeave }) {
       recent: [...before.recent, [now, event.count]].filter(([at]) => at > now - RATE_MS),
     }));
   };
-  const { key, type } = wanted;
-  const trouble = useEvents(`${path("channels", name, "tail")}${query({ key, type })}`, isOn, add);
+  const { key, text, type, partition } = wanted;
+  const trouble = useEvents(`${path("channels", name, "tail")}${query({ key, text, type, partition })}`, isOn, add);
   const rate = live.recent.reduce((sum, [, found]) => sum + found, 0) / (RATE_MS / 1000);
   return html`
     <p class="live">
       <${State} kind=${isOn ? "good" : "plain"}>${isOn ? "Live" : "Paused"}<//>
-      <span>${count(live.count)} messages came${isOn && `, ${count(rate)}/s`}</span>
-      ${live.leftOut > 0 && html`<span>${count(live.leftOut)} of them too fast to be shown</span>`}
+      <span>${count(live.count)} messages received${isOn && `, ${count(rate)}/s`}</span>
+      ${live.leftOut > 0 && html`<span>${count(live.leftOut)} skipped to keep up</span>`}
       ${!isOn && html`<button type="button" class="quiet" onClick=${onLeave}>Back to stored messages</button>`}
     </p>
     ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
-    <${Rows} name=${name} messages=${live.messages} form=${form} empty="Nothing has come yet." />
+    <${Rows} name=${name} messages=${live.messages} form=${form} empty="Waiting for new messages …" />
   `;
 }
 
-function Stored({ name, wanted, form, onPage }) {
-  const state = usePoll(`${path("channels", name, "messages")}${query({ ...wanted, limit: SHOWN })}`, 0);
+function Stored({ name, wanted, form, isAll, partitions, onPage }) {
+  const asked = { ...wanted, all_partitions: isAll || "", limit: SHOWN };
+  const state = usePoll(path("channels", name, "messages") + query(asked), 0);
   const found = state.found;
-  if (!found) return state.error ? html`<${Trouble} state=${state} />` : html`<p class="empty">Reading …</p>`;
+  if (!found) return state.error ? html`<${Trouble} state=${state} />` : html`<p class="empty">Loading …</p>`;
   const isNewest = !wanted.from; // then the newest stands above, as in the live tail
   const messages = isNewest ? [...found.messages].reverse() : found.messages;
-  const isSearch = wanted.key || wanted.type;
-  const unfinished = !found.is_end && isSearch && found.messages.length < SHOWN;
+  const isShort = found.messages.length < SHOWN && (isNewest ? found.older : !found.is_end);
+  const unread = found.unread_partitions.length;
+  const covered = unread ? `the ${count(partitions - unread)} of ${count(partitions)} partitions that were read in time` : "each partition";
   return html`
-    ${unfinished && html`<p role="status">Not all was searched yet: go on with “Later”.</p>`}
-    <${Rows} name=${name} messages=${messages} form=${form} empty="No messages here." />
+    ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see more, search or choose a partition.</p>`}
+    ${isShort && html`<p role="status">There may be more messages. Continue with “${isNewest ? "Older" : "Newer"}”.</p>`}
+    <${Rows} name=${name} messages=${messages} form=${form} empty="No messages." />
     <div class="pages">
       ${found.older &&
       html`<button type="button" onClick=${() => onPage({ ...wanted, from: "", before: found.older })}>
-        Earlier
+        Older
       </button>`}
-      ${!found.is_end &&
+      ${!found.is_end && found.next &&
       html`<button type="button" onClick=${() => onPage({ ...wanted, from: found.next, before: "" })}>
-        Later
+        Newer
       </button>`}
     </div>
   `;
@@ -115,7 +172,7 @@ function Rows({ name, messages, form, empty }) {
   if (!messages.length) return html`<p class="empty">${empty}</p>`;
   return html`<div class="messages">
     <div class="row head" aria-hidden="true">
-      <span>Seq</span><span>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
+      <span>Partition</span><span>Offset</span><span>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
       ${messages.map(
@@ -156,7 +213,8 @@ function Row({ name, message, form }) {
   const [isOpen, setOpen] = useState(false);
   return html`<details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
     <summary class="row">
-      <span>${message.partition ? `${message.partition}: ` : ""}${message.place || "–"}</span>
+      <span>${message.partition ?? 0}</span>
+      <span>${message.offset ?? "–"}</span>
       <span>${time(message.tick / 1000, { exact: true })}</span>
       <span>${message.key_base64 ?? (message.key && html`<${Text} value=${message.key} />`)}</span>
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
@@ -170,11 +228,11 @@ function Row({ name, message, form }) {
 function Whole({ name, message, form }) {
   const [whole, setWhole] = useState(message);
   const [trouble, setTrouble] = useState("");
-  const properties = whole.properties ?? whole.properties_base64 ?? [];
+  const properties = [["seq", message.place || "none"], ...(whole.properties ?? whole.properties_base64 ?? [])];
   const isCut = dataOf(whole).length < whole.size_bytes;
   const read = async () => {
     try {
-      const { place: from, partition } = message;
+      const { place: from, partition = 0 } = message;
       const wanted = { from, partition, limit: 1, payload_bytes: WHOLE_BYTES };
       const found = await ask(`${path("channels", name, "messages")}${query(wanted)}`);
       setWhole(found.messages[0] ?? whole);
@@ -183,20 +241,19 @@ function Whole({ name, message, form }) {
     }
   };
   return html`<div class="whole">
-    ${properties.length > 0 &&
-    html`<dl class="facts">
+    <dl class="facts">
       ${properties.map(
         ([key, value]) => html`<div>
           <dt><${Text} value=${key} /></dt>
           <dd><${Text} value=${value} /></dd>
         </div>`,
       )}
-    </dl>`}
+    </dl>
     <pre tabindex="0" aria-label="Payload"><bdi>${payloadText(whole, form)}</bdi></pre>
     ${isCut &&
     message.place &&
     whole === message &&
-    html`<button type="button" onClick=${read}>Show more of its ${bytes(whole.size_bytes)}</button>`}
+    html`<button type="button" onClick=${read}>Load more of this ${bytes(whole.size_bytes)} payload</button>`}
     ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
   </div>`;
 }

@@ -1,18 +1,22 @@
-// Who reads a channel, and how far behind they are since the page was opened: subscriptions, and groups of Kafka's consumers.
+// The consumers of a channel: subscriptions, queues and Kafka groups.
 
 import { html, useState } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Change } from "./change.js";
-import { channelLink } from "./channels.js";
 import { Chart, grown } from "./chart.js";
-import { Table, Text, Trouble } from "./parts.js";
-import { bytes, count, short, span } from "./text.js";
+import { GroupLink, ResetGroup } from "./groups.js";
+import { ChannelLink, Table, Text, Trouble } from "./parts.js";
+import { bytes, count, short, span, sumOf } from "./text.js";
 
-const lagText = (lag) => `${lag.is_exact ? "" : "more than "}${count(lag.messages)}`;
+const lagText = (lag) => `${lag.is_exact ? "" : "at least "}${count(lag.messages)}`;
 
-const sumOf = (counts) => counts.reduce((sum, each) => sum + each, 0);
+// Older clients without a name were stored as a random token.
+const holderText = (holder) => (/^[0-9a-f]{32}$/.test(holder) ? `unnamed client ${holder.slice(0, 6)}` : holder);
 
-// What is before all of them, each time it was asked.
+const partitionText = (row) => (row.partition === null ? "all" : String(row.partition));
+const ofSum = (show) => (row) => row.partition === null && show(row);
+
+// Collects the total lag of each response.
 function useLag(lagsOf) {
   const [points, setPoints] = useState([]);
   const add = (found) =>
@@ -20,49 +24,74 @@ function useLag(lagsOf) {
   return [points, add];
 }
 
-const LagChart = ({ title, points, now }) => html`<div class="charts one"><${Chart}
-  title=${title}
+const LagChart = ({ title, points }) => html`<div class="charts one"><${Chart}
+  title=${`${title}, since you opened this page`}
   points=${points}
-  lines=${[{ colour: "--line-1", isFilled: true, name: "messages", now }]}
+  lines=${[{ colour: "--line-1", isFilled: true, name: "messages", now: count(points[1]?.at(-1) ?? 0) }]}
   format=${short}
 /></div>`;
 
-export function SubscriptionsPart({ name }) {
+const Reset = ({ channel, name }) => html`<${Change}
+  label="Reset …"
+  title=${`Reset subscription ${name}`}
+  route=${path("channels", channel, "subscriptions", name, "reset")}
+  field=${["to", "New position", "1h"]}
+/>`;
+
+// The row that sums up a subscription's partitions.
+function sumRow(parts) {
+  const lags = parts.map((each) => each.lag).filter(Boolean);
+  const holders = [...new Set(parts.map((each) => holderText(each.holder)))];
+  return {
+    ...parts[0],
+    partition: null,
+    place: parts.length > 1 ? "" : parts[0].place,
+    holder: holders.length > 2 ? `${holders.length} clients` : holders.join(", "),
+    lag: lags.length > 0 && {
+      messages: sumOf(lags.map((lag) => lag.messages)),
+      size_bytes: sumOf(lags.map((lag) => lag.size_bytes)),
+      age_ms: Math.max(...lags.map((lag) => lag.age_ms)),
+      is_exact: parts.every((each) => each.lag?.is_exact),
+    },
+  };
+}
+
+export function SubscriptionsPart({ name, found: { channel } }) {
   const [points, add] = useLag((found) => found.subscriptions.map((each) => each.lag?.messages ?? 0));
+  const [isSplit, setSplit] = useState(false);
   const state = usePoll(path("channels", name, "subscriptions"), 3000, add);
   const found = state.found;
-  const all = found?.subscriptions.filter((each) => each.lag) ?? [];
-  const sum = sumOf(all.map((each) => each.lag.messages));
-  const isParted = found?.subscriptions.some((each) => each.partition > 0);
   const ordinary = found?.subscriptions.filter((each) => !each.queue) ?? [];
-  const sumText = `${all.every((each) => each.lag.is_exact) ? "" : "more than "}${count(sum)}`;
-  return html`<section aria-label="Subscriptions">
+  const rows = [...new Set(ordinary.map((each) => each.name))].flatMap((own) => {
+    const parts = ordinary.filter((each) => each.name === own);
+    return [sumRow(parts), ...(isSplit ? parts : [])];
+  });
+  return html`<section aria-label="Consumers">
     <${Trouble} state=${state} />
-    ${found?.subscriptions.length > 0 &&
-    html`<${LagChart} title="Not acknowledged, all subscriptions together" points=${points} now=${sumText} />`}
-    ${found && (ordinary.length > 0 || !found.subscriptions.length) && html`<${Table}
+    ${found?.subscriptions.length > 0 && html`
+      <${LagChart} title="Lag of all subscriptions and queues" points=${points} />
+      ${channel.partitions > 1 && html`<label>
+        <input type="checkbox" checked=${isSplit} onChange=${() => setSplit(!isSplit)} /> Show each partition
+      </label>`}
+    `}
+    ${found && (rows.length > 0 || !found.subscriptions.length) && html`<h2>Subscriptions</h2><${Table}
       label="Subscriptions"
       keyOf=${(each) => `${each.partition} ${each.name}`}
-      rows=${ordinary}
-      empty=${`Nobody subscribes: woodpecker subscribe ${name} NAME`}
+      rows=${rows}
+      empty="This channel has no subscriptions."
       columns=${[
-        ["Subscription", (each) => html`<${Text} value=${each.name} />`],
-        ["Partition", (each) => isParted && String(each.partition), "number"],
-        ["To come", (each) => (each.lag ? lagText(each.lag) : html`<${Text} value=${each.trouble} />`), "number"],
-        ["Bytes", (each) => each.lag && bytes(each.lag.size_bytes), "number"],
-        ["Oldest", (each) => (each.lag?.messages ? span(each.lag.age_ms) : ""), "number"],
-        ["Acknowledged below", (each) => each.place, "number"],
-        ["Taken last by", (each) => html`<span class="where"><${Text} value=${each.holder} /></span>`],
-        ["", (each) => each.partition === 0 && html`<${Change}
-          label="Reset …"
-          title=${`Reset subscription ${each.name}`}
-          route=${`${path("channels", name, "subscriptions", each.name)}/reset`}
-          field=${["to", "Go on from", "1h"]}
-        />`],
-        ["Only", (each) => each.filter && html`<${Text} value=${each.filter} />`],
+        ["Subscription", ofSum((each) => html`<${Text} value=${each.name} />`)],
+        ["Partition", (each) => isSplit && partitionText(each), "number"],
+        ["Lag", (each) => (each.lag ? lagText(each.lag) : html`<${Text} value=${each.trouble} />`), "number"],
+        ["Lag in bytes", (each) => each.lag && bytes(each.lag.size_bytes), "number"],
+        ["Oldest unread", (each) => (each.lag?.messages ? span(each.lag.age_ms) : ""), "number"],
+        ["Next seq", (each) => each.place, "number"],
+        ["Last opened by", (each) => html`<span class="where"><${Text} value=${holderText(each.holder)} /></span>`],
+        ["Filter", ofSum((each) => each.filter && html`<${Text} value=${each.filter} />`)],
+        ["", ofSum((each) => html`<${Reset} channel=${name} name=${each.name} />`)],
       ]}
     />`}
-    ${found && html`<${QueuesPart} name=${name} found=${found} />`}
+    ${found && html`<${QueuesPart} name=${name} found=${found} isSplit=${isSplit} />`}
     <${GroupsPart} name=${name} />
   </section>`;
 }
@@ -81,49 +110,39 @@ const troublesOf = (name, queue) =>
     queue.is_at_limit && `Subscription ${name} has too many unfinished messages, so it delivers no new ones.`,
   ].filter(Boolean);
 
-// Each shared subscription has a row with its sums, followed by a row for each of several partitions.
-function QueuesPart({ name, found }) {
+// Each shared subscription has a row with its sums, and on request a row for each partition.
+function QueuesPart({ name, found, isSplit }) {
   const queues = Object.entries(found.queues);
   if (!queues.length) return null;
   const rows = queues.flatMap(([own, queue]) => {
     const parts = found.subscriptions.filter((each) => each.name === own && each.queue);
-    return [{ name: own, queue, partition: null }, ...(parts.length > 1 ? parts : [])];
+    return [{ name: own, queue, partition: null }, ...(isSplit ? parts : [])];
   });
-  const ofSum = (show) => (each) => each.partition === null && show(each);
   const counted = (title, field) => [title, (each) => count(each.queue[field]), "number"];
   return html`
-    <h2>Shared subscriptions</h2>
+    <h2>Queues</h2>
     ${queues.flatMap(([own, queue]) => troublesOf(own, queue)).map((text) => html`<p class="trouble" role="alert"><${Text} value=${text} /></p>`)}
     <${Table}
-      label="Shared subscriptions"
+      label="Queues"
       keyOf=${(each) => `${each.partition} ${each.name}`}
       rows=${rows}
       columns=${[
-        ["Subscription", ofSum((each) => html`<${Text} value=${each.name} />`)],
-        ["Partition", (each) => (each.partition === null ? "all" : String(each.partition)), "number"],
+        ["Queue", ofSum((each) => html`<${Text} value=${each.name} />`)],
+        ["Partition", (each) => isSplit && partitionText(each), "number"],
         counted("Waiting", "waiting"),
         counted("Running", "running"),
         counted("Delayed", "delayed"),
         counted("Dead", "dead"),
         counted("Workers", "workers"),
-        ["Dead letters", ofSum(({ queue }) =>
-          queue.dead_letters ? html`<a href=${channelLink(queue.dead_letters)}><${Text} value=${queue.dead_letters} /></a>` : "dropped")],
+        ["Dead letters", ofSum(({ queue }) => (queue.dead_letters ? html`<${ChannelLink} name=${queue.dead_letters} />` : "dropped"))],
         ["Settings", ofSum((each) => settingsOf(each.queue))],
-        ["", ofSum((each) => html`<${Change}
-          label="Reset …"
-          title=${`Reset subscription ${each.name}`}
-          route=${`${path("channels", name, "subscriptions", each.name)}/reset`}
-          field=${["to", "Go on from", "1h"]}
-        />`)],
+        ["", ofSum((each) => html`<${Reset} channel=${name} name=${each.name} />`)],
       ]}
     />
   `;
 }
 
-const offsetOf = (part) => (part.offset < 0 ? "no commit" : String(part.offset));
-const placeOf = (part, of) => (of > 1 ? `${part.partition}: ${offsetOf(part)}` : offsetOf(part));
-
-// Groups that read it as a topic; nothing for those who may not know of groups.
+// The Kafka groups that read this channel and that the user may see.
 function GroupsPart({ name }) {
   const ofTopic = (found) =>
     found.groups
@@ -135,26 +154,20 @@ function GroupsPart({ name }) {
   const groups = state.found ? ofTopic(state.found) : [];
   if (!groups.length) return null;
   return html`
-    <h2>Groups of Kafka's consumers</h2>
+    <h2>Kafka groups</h2>
     <${Trouble} state=${state} />
-    <${LagChart} title="Not committed, all groups together" points=${points} now=${count(sumOf(groups.map(lagOf)))} />
+    <${LagChart} title="Lag of all groups" points=${points} />
     <${Table}
-      label="Groups of Kafka's consumers"
+      label="Kafka groups"
       keyOf=${(group) => group.name}
       rows=${groups}
       columns=${[
-        ["Group", (group) => html`<${Text} value=${group.name} />`],
+        ["Group", (group) => html`<${GroupLink} name=${group.name} />`],
+        ["Protocol", (group) => group.protocol],
         ["State", (group) => group.state],
         ["Members", (group) => group.members.length, "number"],
-        ["To come", (group) => count(lagOf(group)), "number"],
-        ["Goes on at", (group) => group.parts.map((part) => placeOf(part, group.parts.length)).join(", "), "number"],
-        ["", (group) => html`<${Change}
-          label="Reset …"
-          title=${`Reset group ${group.name}`}
-          route=${`${path("groups", group.name)}/reset`}
-          values=${{ topic: name }}
-          field=${["to", "Go on from", "1h"]}
-        />`],
+        ["Lag", (group) => count(lagOf(group)), "number"],
+        ["", (group) => html`<${ResetGroup} group=${group.name} topic=${name} />`],
       ]}
     />
   `;

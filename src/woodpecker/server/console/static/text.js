@@ -17,6 +17,11 @@ export function short(value) {
   return value.toLocaleString("en", { maximumFractionDigits: digits });
 }
 
+export const sumOf = (values) => values.reduce((sum, each) => sum + each, 0);
+
+// Orders names as people do: p2 before p10.
+export const byNumber = new Intl.Collator("en", { numeric: true }).compare;
+
 export const count = (value) => Math.round(value).toLocaleString("en");
 
 export function milliseconds(value) {

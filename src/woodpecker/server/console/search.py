@@ -1,0 +1,280 @@
+"""Reads the messages of several partitions, with a bounded amount of work for each request."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from datetime import datetime
+from math import ceil
+
+from msgspec.structs import replace
+
+from woodpecker.app.positions import start_of
+from woodpecker.errors import InvalidRequest, OutOfRange, Unavailable
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.server.console import answers, messages
+from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, shown
+from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
+from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.messages import Message, Tick
+from woodpecker.streaming.client.places import parse_start
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.requests import ReadPoint
+
+# A request stops after the first batch that exceeds one of these budgets, so it always advances.
+SEARCH_MS = 2_000.0
+SEARCH_BYTES = 64 << 20
+SMALL_BYTES = 256 << 10
+# A request stops waiting for a slow or unreachable partition after this long.
+WAIT_S = 8.0
+NEWEST_S = 4.0
+
+_RESUME = re.compile(
+    r"(\d{1,9})/(\d{1,19}(?:\.\d{1,9})?)?/(earliest|latest|tick:\d{1,19})", re.ASCII
+)
+
+
+async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
+    """Read or search the messages of one partition or of all partitions"""
+    if asked.start and asked.before:
+        raise InvalidRequest("give either 'from' or 'before', not both")
+    if asked.all_partitions and asked.partition is not None:
+        raise InvalidRequest("give either 'partition' or 'all_partitions', not both")
+    async with backend.service() as client:
+        channel = await client.open_channel(asked.name)
+        is_filtered = Filter.of(asked).is_set
+        is_resumed = _RESUME.fullmatch(asked.start) is not None
+        has_seq = bool(asked.before) or (not is_resumed and _is_seq(asked.start))
+        wants_all = asked.all_partitions or is_resumed or (is_filtered and not has_seq)
+        if wants_all and asked.partition is None and channel.partitions > 1:
+            if has_seq:
+                raise InvalidRequest("a seq is a position in one partition: choose the partition")
+            if not is_filtered and not asked.start:
+                return await _newest_of_each(backend, channel, asked)
+            return await _search(backend, channel, range(channel.partitions), asked)
+        number = asked.partition or 0
+        if not asked.text and not is_resumed:
+            return await messages.read_partition(backend, channel.partition(number), asked)
+        if asked.before:
+            raise InvalidRequest("a search for text runs forward: give 'from' instead of 'before'")
+        return await _search(backend, channel, range(number, number + 1), asked)
+
+
+def _is_seq(text: str) -> bool:
+    place = start_of(text or "earliest", "from")
+    return isinstance(place, Position) or type(place) is int
+
+
+async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) -> answers.Messages:
+    """Divide the limit among the partitions, and order their newest messages by time."""
+    each = ceil(asked.limit / channel.partitions)
+    share_bytes = KEPT_BYTES // (each * channel.partitions)
+    asked = replace(asked, payload_bytes=min(asked.payload_bytes, share_bytes))
+
+    async def read(number: int) -> answers.Messages:
+        part = channel.partition(number)
+        return await messages.read_partition(backend, part, asked, number=number, limit=each)
+
+    numbers = range(channel.partitions)
+    pages = await gather_some(backend.runtime, read, numbers, NEWEST_S)
+    found = [message for page in pages.values() for message in page.messages]
+    # An empty page that points to older messages ran out of time before it found any.
+    unread = [n for n in numbers if n not in pages or (pages[n].older and not pages[n].messages)]
+    return answers.Messages(
+        messages=sorted(found, key=lambda message: message.tick)[-asked.limit :],
+        next="",
+        older="",
+        is_end=not unread,
+        unread_partitions=unread,
+    )
+
+
+async def _search(
+    backend: Backend, channel: Channel, numbers: range, asked: Reading
+) -> answers.Messages:
+    search = _Search.of(backend.runtime, numbers, asked)
+    began = search.resume_at
+    try:
+        async with asyncio.timeout(WAIT_S):
+            while search.number < numbers.stop and not search.is_spent:
+                group = range(search.number, min(search.number + AT_ONCE, numbers.stop))
+                await search.read([channel.partition(number) for number in group], backend)
+    except TimeoutError:
+        if search.resume_at == began:
+            text = f"partition {search.number} did not respond within {WAIT_S:.0f} s: try again"
+            raise Unavailable(text) from None
+    is_end = search.number == numbers.stop
+    return answers.Messages(
+        messages=search.found,
+        next="" if is_end else search.resume_at,
+        older="",
+        is_end=is_end,
+        searched=search.count,
+        open_transactions=search.open_transactions,
+    )
+
+
+@dataclass(slots=True, kw_only=True)
+class _Search:
+    """One request's part of a search, which reads one partition after another.
+
+    The filter is applied here and not by the leader, so that every batch advances ``place`` and
+    counts towards the budget, whether or not it matches.
+
+    Attributes:
+        origin: where the search begins in each partition.
+        number: the partition that is being read.
+        place: the position of its next message, or "" if none has been read yet.
+    """
+
+    runtime: Runtime
+    asked: Reading
+    until_ms: float
+    origin: str
+    number: int
+    place: str
+    found: list[answers.Message] = field(default_factory=list)
+    open_transactions: list[int] = field(default_factory=list)
+    count: int = 0
+    read_bytes: int = 0
+    kept_bytes: int = 0
+
+    @classmethod
+    def of(cls, runtime: Runtime, numbers: range, asked: Reading) -> _Search:
+        """Begin a search, or resume the one that ``from`` names. Raises: InvalidRequest."""
+        number, place, origin = numbers.start, "", asked.start or "earliest"
+        if resumed := _RESUME.fullmatch(origin):
+            number, place, origin = int(resumed[1]), resumed[2] or "", resumed[3]
+            if number not in numbers:
+                raise InvalidRequest(f"from={asked.start!r} belongs to another search")
+        elif _is_seq(origin):
+            place, origin = origin, "earliest"
+        elif isinstance(moment := start_of(origin, "from"), datetime):
+            # A relative time such as 1h must not move while the search goes on.
+            origin = f"tick:{parse_start(moment).value}"
+        until_ms = runtime.monotonic_ms() + SEARCH_MS
+        return cls(
+            runtime=runtime,
+            asked=asked,
+            until_ms=until_ms,
+            origin=origin,
+            number=number,
+            place=place,
+        )
+
+    @property
+    def resume_at(self) -> str:
+        """The value of ``from`` that continues this search."""
+        return f"{self.number}/{self.place}/{self.origin}"
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.found) >= self.asked.limit or self.kept_bytes >= KEPT_BYTES
+
+    @property
+    def is_spent(self) -> bool:
+        is_late = self.runtime.monotonic_ms() > self.until_ms
+        return self.is_full or is_late or self.read_bytes >= SEARCH_BYTES
+
+    async def read(self, parts: Sequence[Channel], backend: Backend) -> None:
+        """Search consecutive partitions until the budget is spent."""
+        starts = [self.place or self.origin, *[self.origin] * (len(parts) - 1)]
+        looks = [
+            self.runtime.spawn(_look_ahead(backend, part, start), "look at a partition")
+            for part, start in zip(parts, starts, strict=True)
+        ]
+        try:
+            for part, start, look in zip(parts, starts, looks, strict=True):
+                point, batches = await look
+                if batches is not None:
+                    is_done = all(self._take(batch) for batch in batches)
+                else:
+                    is_done = await self._read_large(part, start, point)
+                if not is_done:
+                    return
+                if point.stable is not None and point.stable < point.position:
+                    self.open_transactions.append(self.number)
+                self.number, self.place = self.number + 1, ""
+                if self.is_spent:
+                    return
+        finally:
+            for look in looks:
+                look.cancel()
+            await asyncio.gather(*looks, return_exceptions=True)
+
+    async def _read_large(self, part: Channel, start: str, point: ReadPoint) -> bool:
+        """Return whether the end of the partition was reached."""
+        async with aclosing(_batches(self.runtime, part, start, point)) as batches:
+            async for batch in batches:
+                if not self._take(batch):
+                    return False
+                # Batches that have already arrived would keep producers off the event loop.
+                await self.runtime.sleep_ms(0)
+        return True
+
+    def _take(self, batch: Sequence[Message]) -> bool:
+        """Search a batch, and return whether the budget allows another."""
+        wanted, last = Filter.of(self.asked), None
+        for message in batch:
+            if message.is_ephemeral:
+                continue
+            last = message
+            self.count += 1
+            self.read_bytes += message.size_bytes
+            if wanted.matches(message):
+                self.found.append(shown(message, self.asked.payload_bytes, self.number))
+                self.kept_bytes += min(len(message.payload), self.asked.payload_bytes)
+                if self.is_full:
+                    break
+        if last is not None:
+            self.place = place_text(last.position.after())
+        return not self.is_spent
+
+
+async def _look_ahead(
+    backend: Backend, part: Channel, start: str
+) -> tuple[ReadPoint, list[list[Message]] | None]:
+    """Return a partition's end, and all its batches from ``start`` if they are small.
+
+    Reading many small partitions one after another would spend most of the time in round trips.
+    """
+    point = await read_point_of(backend, part)
+    if point.stored_bytes > SMALL_BYTES:
+        return point, None
+    found, size_bytes = [], 0
+    async with aclosing(_batches(backend.runtime, part, start, point)) as batches:
+        async for batch in batches:
+            found.append(batch)
+            # The stored size may be that of compressed batches.
+            size_bytes += sum(message.size_bytes for message in batch)
+            if size_bytes > SMALL_BYTES:
+                return point, None
+    return point, found
+
+
+async def _batches(
+    runtime: Runtime, part: Channel, start: str, point: ReadPoint
+) -> AsyncGenerator[list[Message], None]:
+    """Yield a partition's batches from ``start`` up to its end or its first open transaction."""
+    place = start_of(start, "from")
+    end = point.position if point.stable is None else point.stable
+    # A consumer would wait for a time or a position that is still to come.
+    if isinstance(place, Tick):
+        if place > max(runtime.now_us(), point.position.tick):
+            return
+    elif _is_seq(start) and int(start.partition(".")[0]) > end.seq:
+        return
+    try:
+        async with part.consume_batches(place, end=end) as batches:
+            async for batch in batches:
+                yield batch
+    except OutOfRange:
+        # Retention has removed the position, so everything that is left is still to be searched.
+        async with part.consume_batches("earliest", end=end) as batches:
+            async for batch in batches:
+                yield batch

@@ -1,0 +1,112 @@
+"""The console's search over partitions: it is bounded, resumable, and honest about the end."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+import woodpecker as wp
+from woodpecker.server.console import search
+from woodpecker.server.console.asked import Reading
+from woodpecker.streaming import standalone
+from woodpecker.streaming.client.messages import Message
+
+PARTITIONS = 12
+
+
+@asynccontextmanager
+async def reading(directory):
+    """Provide a channel with the messages "order 0" to "order 119", and a function that reads it."""
+    async with (
+        wp.connect(f"file://{directory}") as store,
+        standalone.Standalone(store) as service,
+        service.connect() as client,
+    ):
+        channel = await client.create_channel("orders", partitions=PARTITIONS)
+        async with channel.producer() as producer:
+            for first in (0, 60):
+                orders = [Message(b"order %d" % n, key=f"k{n}") for n in range(first, first + 60)]
+                await asyncio.gather(*map(producer.send, orders))
+        runtime = client.environment.runtime
+        backend = SimpleNamespace(runtime=runtime, service=lambda: nullcontext(client))
+
+        async def read(**given):
+            return await search.read_messages(backend, Reading(name="orders", **given))
+
+        yield channel, read
+
+
+async def pages_of(read, **given):
+    pages = [await read(**given)]
+    while not pages[-1].is_end:
+        pages.append(await read(**{**given, "start": pages[-1].next}))
+    return pages
+
+
+def numbers_in(pages):
+    return sorted(int(one.payload.split()[1]) for page in pages for one in page.messages)
+
+
+async def test_a_key_is_found_in_whichever_partition_has_it(tmp_path):
+    async with reading(tmp_path) as (_, read):
+        found = [await pages_of(read, key=f"k{number}") for number in range(6)]
+    assert [numbers_in(pages) for pages in found] == [[number] for number in range(6)]
+
+
+async def test_a_search_that_runs_out_of_budget_resumes_without_gaps(tmp_path, monkeypatch):
+    monkeypatch.setattr(search, "SEARCH_BYTES", 1)
+    async with reading(tmp_path) as (_, read):
+        pages = await pages_of(read, text="order 11", start="1h")
+    assert numbers_in(pages) == [11, *range(110, 120)]
+    assert sum(page.searched for page in pages) == 120
+    assert len(pages) > PARTITIONS
+    assert any(not page.messages and not page.is_end for page in pages)
+
+
+async def test_a_full_page_resumes_inside_a_batch(tmp_path):
+    async with reading(tmp_path) as (_, read):
+        pages = await pages_of(read, all_partitions=True, start="earliest", limit=7)
+    assert numbers_in(pages) == [*range(120)]
+    assert max(len(page.messages) for page in pages) == 7
+
+
+async def test_a_search_resumes_after_its_position_was_trimmed(tmp_path):
+    async with reading(tmp_path) as (channel, read):
+        first = await read(text="order", partition=3, limit=1)
+        part = channel.partition(3)
+        await part.trim("latest")
+        async with part.producer() as producer:
+            await producer.send(b"order 500")
+        assert numbers_in(await pages_of(read, text="order", partition=3, start=first.next)) == [
+            500
+        ]
+
+
+async def test_the_newest_messages_come_from_every_partition(tmp_path, monkeypatch):
+    monkeypatch.setattr(search, "NEWEST_S", 600)
+    async with reading(tmp_path) as (_, read):
+        page = await read(all_partitions=True, limit=PARTITIONS)
+        default = await read()
+        future = await pages_of(read, text="order", start="2200-01-01T00:00:00Z")
+    assert sorted(one.partition for one in page.messages) == [*range(PARTITIONS)]
+    assert {one.partition for one in default.messages} == {0}
+    assert numbers_in(future) == []
+    assert page.unread_partitions == []
+
+
+async def test_contradictions_are_refused(tmp_path):
+    async with reading(tmp_path) as (_, read):
+        for given in (
+            {"start": "99//earliest"},
+            {"start": "1//soon"},
+            {"start": "1//earliest", "partition": 2},
+            {"start": "5", "all_partitions": True},
+            {"partition": 1, "all_partitions": True},
+            {"partition": PARTITIONS, "text": "x"},
+            {"before": "5", "text": "x"},
+        ):
+            with pytest.raises(wp.InvalidRequest):
+                await read(**given)
