@@ -22,6 +22,7 @@ from woodpecker.streaming.core.share_groups import SetSharedTopic, SharedTopic, 
 # Somebody may delete a queue natively, so the coordinator opens the queues again now and then.
 REOPEN_MS = 60_000
 SWEEP_COUNT = 1000
+SWEEP_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +36,14 @@ class ShareState:
 
     Attributes:
         lock: Is held while the group's queues are created, reset or deleted.
+        has_had_members: Until then, members of the previous coordinator may be on their way.
         running: The unfinished tasks of all openings, also of those that were forgotten.
     """
 
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
         self.members: dict[str, GroupMember] = {}
+        self.has_had_members = False
         self.session_ends_ms: dict[str, float] = {}
         self.openings: dict[str, _Opening] = {}
         self.running: dict[asyncio.Task[Refused | None], None] = {}
@@ -61,6 +64,15 @@ class ShareStates:
 
     def __init__(self) -> None:
         self._by_log: WeakKeyDictionary[ShareLog, dict[str, ShareState]] = WeakKeyDictionary()
+        self._sweep_at_ms = 0.0
+
+    def expire(self, now_ms: float) -> None:
+        """Now and then, remove the silent members of all groups, also of those that nobody uses."""
+        if now_ms >= self._sweep_at_ms:
+            self._sweep_at_ms = now_ms + SWEEP_MS
+            for states in self._by_log.values():
+                for state in states.values():
+                    state.expire(now_ms)
 
     def of(self, log: ShareLog, name: str) -> ShareState:
         """Return the group's state, which is empty at first."""

@@ -40,10 +40,11 @@ class ShareLog(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueProgress:
-    """Has a queue's first unfinished offset, and the number of its unfinished offsets."""
+    """Has a queue's first unfinished offset, and counts its unfinished offsets and its workers."""
 
     start: int
     lag: int
+    workers: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
-from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, progress, said
+from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, delete, progress, reset, said
 from tests.unit.kafka.txn_kit import GROUP, LOG_OF, a_cluster, a_producer
+from tests.unit.streaming.node.queue_kit import ARCHIVING
 
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT, GAP, REJECT, RELEASE, RENEW
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
+from woodpecker.streaming import standalone
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -236,3 +240,42 @@ async def test_a_new_coordinator_admits_members_again_and_keeps_the_start():
         assert (await member.send()).error_code == Error.UNKNOWN_MEMBER_ID
         await member.heartbeat(subscribed_topic_names=["a"])
         assert await member.take() == [(b"0", 1)]
+
+
+@on_virtual_time
+async def test_a_new_coordinator_does_not_take_a_running_group_for_an_empty_one():
+    async with a_cluster() as cluster:
+        member = await member_in(cluster, {})
+        await member.take()
+        await cluster.move(LOG_OF[GROUP], "n0")
+        admin = cluster.brokers["n0"].connect()
+        assert await reset(admin, 0, group=GROUP, topic="a") == Error.NON_EMPTY_GROUP
+        assert await delete(admin, GROUP) == Error.NON_EMPTY_GROUP
+        await member.acknowledge(share_session_epoch=api.CLOSE)
+        assert await delete(admin, GROUP) == Error.NONE
+
+
+@on_virtual_time
+async def test_a_compacted_topic_gives_what_is_left_at_its_offsets(monkeypatch):
+    monkeypatch.setattr(standalone, "SETTINGS", replace(standalone.SETTINGS, **ARCHIVING))
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"cleanup.policy": "compact"})
+        for pairs in (["a0", "b1", "c2", "d3"], ["a4"], ["a5", "c6"]):
+            records = [
+                Record(offset_delta=at, time_ms=1_000, key=one[:1].encode(), value=one.encode())
+                for at, one in enumerate(pairs)
+            ]
+            await client.produce("t", pack(records, base_offset=0))
+        channel = await service.native.open_channel("t")
+        async with asyncio.timeout(300):
+            while len([one async for one in channel.consume("earliest", end="tail")]) > 4:
+                await asyncio.sleep(2)
+        await configure(client, EARLIEST)
+        member, found = await Sharer(client).heartbeat(), []
+        while taken := await member.take(share_acquire_mode=api.BATCH_OPTIMIZED):
+            found += [value for value, _ in taken]
+        assert found == [b"b1", b"d3", b"a5", b"c6"]
+        done = [said(offset, offset, ACCEPT) for offset in (1, 3, 5, 6)]
+        assert await member.acknowledge(*done) == Error.NONE
+        assert await progress(client) == [(7, 0)]

@@ -20,6 +20,7 @@ from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core import share_groups
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
@@ -251,3 +252,32 @@ async def test_share_groups_need_feature_level_4(caplog):
             assert (await Sharer(client).send()).error_code == Error.UNSUPPORTED_VERSION
             assert "cluster upgrade" in (await configure(client, EARLIEST)).error_message
             assert "share groups need feature level 4" in caplog.text
+
+
+@on_virtual_time
+async def test_unused_names_are_limited_and_leave_room_for_groups_that_read(monkeypatch):
+    monkeypatch.setattr(share_groups, "GROUPS_MAX", 2)
+    monkeypatch.setattr("woodpecker.kafka.backend.groups.home_of", lambda *_: 0)
+    async with a_topic() as (_, client):
+        assert (await configure(client, EARLIEST)).error_code == Error.NONE
+        assert "group delete" in (await configure(client, EARLIEST, "h")).error_message
+        idle = await Sharer(client, group="h", topics=["missing"]).send()
+        assert "group delete" in idle.error_message
+        await (await Sharer(client, group="h").heartbeat()).leave()
+        assert "group delete" in (await Sharer(client, group="i").send()).error_message
+        assert await kit.reset(client, 0, group="i") == Error.INVALID_REQUEST
+        assert (await configure(client, {LOCK: "5000"})).error_code == Error.NONE
+        assert await (await Sharer(client).heartbeat()).take() == [(b"old", 1)]
+        assert await kit.delete(client, "h") == Error.NONE
+        await Sharer(client, group="i").heartbeat()
+
+
+@on_virtual_time
+async def test_the_members_of_an_abandoned_group_do_not_stay_in_memory():
+    async with a_topic() as (service, client):
+        await Sharer(client).heartbeat()
+        state = service.context.share_states.of(service.context.groups.log_of("g"), "g")
+        assert state.members
+        await asyncio.sleep(120)
+        await Sharer(client, group="h").heartbeat()
+        assert not state.members

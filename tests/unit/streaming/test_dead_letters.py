@@ -306,3 +306,27 @@ async def test_a_redrive_that_would_do_harm_or_nothing_is_refused():
                 await (await admin.open_channel(name)).redrive("resize")
         with pytest.raises(wp.InvalidRequest, match="compacted"):
             await (await admin.alter_channel("db", compact=True)).redrive("resize")
+
+
+@on_virtual_time
+async def test_a_missing_target_keeps_no_worker_of_a_partitioned_channel_from_starting():
+    async with service_with_ann("db") as (ann, admin, _):
+        await reject(await admin.open_channel("db"), 0, dead_letters="failed")
+        await admin.delete_channel("failed")
+        channel = await ann.open_channel("db")
+        await send(channel.partition(1), b"job")
+        await reject(channel, 1)
+        state = await when(channel, lambda state: state.rejected)
+        assert state.dead_letters == "failed"
+
+
+@on_virtual_time
+async def test_a_waiting_dead_letter_does_not_hold_up_its_key():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await send(jobs, *[wp.streaming.Message(one, key=b"k") for one in (b"first", b"second")])
+        await reject(jobs, 0, dead_letters="failed", ordered="key")
+        await service.client.delete_channel("failed")
+        async with asyncio.timeout(60):
+            await reject(jobs, 2)
+        assert (await jobs.describe_queue("resize")).rejected == 2

@@ -13,6 +13,7 @@ from tests.unit.streaming.test_dead_letters import reject, send, two_members, wh
 
 import woodpecker as wp
 from woodpecker.observability.prometheus import PrometheusObserver
+from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.queue_requests import CreateQueue
 from woodpecker.testing.virtual import on_virtual_time
@@ -188,3 +189,34 @@ async def test_the_queue_of_a_share_group_holds_nothing(has_archive):
         assert not (await jobs.describe_queue("resize")).holds_retention
         await wait_while_writing(jobs, 200)
         assert await first_job(jobs) == b"later"
+
+
+@on_virtual_time
+async def test_every_change_is_audited_but_not_a_worker_that_changes_nothing(monkeypatch):
+    noted = []
+
+    def note(_, what, name="", *, principal, refused=""):
+        noted.append((principal.who.user, what, name))
+
+    async with service_with_ann("db:5432") as (ann, _, _):
+        channel = await ann.open_channel("db:5432")
+        monkeypatch.setattr(Authorizer, "note", note)
+        for _ in range(2):
+            await reject(channel, 0, max_deliveries=3)
+        await channel.alter_queue("resize", max_deliveries=1)
+        await channel.reset_subscription("resize", "latest")
+        await channel.delete_subscription("resize")
+    assert noted == [
+        ("ann", f"{verb} subscription resize of", "db:5432")
+        for verb in ("alter", "reset", "delete")
+    ]
+
+
+@on_virtual_time
+async def test_a_worker_gives_all_partitions_the_dead_letter_channel_of_the_first():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs", partitions=2)
+        await reject(jobs, 0)
+        await jobs.partition(0).alter_queue("resize", dead_letters="failed")
+        await reject(jobs, 0)
+        assert [one.queue.dead_letters for one in await jobs.subscriptions()] == ["failed"] * 2

@@ -33,8 +33,22 @@ def _error_of(context: RequestContext, name: str, topic: Topic | None) -> Error:
     return topic_error(context, name) or (Error.NONE if topic else Error.UNKNOWN_TOPIC_OR_PARTITION)
 
 
-def _check_empty(group: RunningShareGroup) -> None:
-    if group.state.members:
+async def _has_workers(group: RunningShareGroup) -> bool:
+    for name, topic in group.stored.topics.items():
+        try:
+            found = await group.queues.progress(group.name, name, topic.vcid)
+        except Refused as refused:
+            if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
+                raise
+        else:
+            if any(one.workers for one in found.values()):
+                return True
+    return False
+
+
+async def _check_empty(group: RunningShareGroup) -> None:
+    # Members are not stored. Until they have found a new coordinator, only the queues know of them.
+    if (not group.state.has_had_members and await _has_workers(group)) or group.state.members:
         raise Refused(Error.NON_EMPTY_GROUP, f"group {group.name!r} has members: stop them first")
 
 
@@ -99,7 +113,7 @@ async def alter_offsets(
         async with group.state.lock:
             if group.stored.is_created:
                 share_groups.check_exists(group, access)
-            _check_empty(group)
+            await _check_empty(group)
             responses = [
                 await _alter(context, group, one, topics.get(one.topic_name))
                 for one in request.topics
@@ -131,7 +145,7 @@ async def _alter(
             offsets[one.partition_index] = one.start_offset
     if topic is not None and offsets:
         vcid = topic.partitions[0].vcid
-        await share_groups.create(context, group)
+        await share_groups.create(context, group, has_topics=True)
         await group.note_topic(name, vcid)
         await group.queues.reset(group.name, name, vcid, offsets)
         note(context, f"set offsets in {name} of group", group.name)
@@ -153,7 +167,7 @@ async def delete_offsets(
         topics = await _topics(context, [one.topic_name for one in request.topics])
         async with group.state.lock:
             share_groups.check_exists(group, access)
-            _check_empty(group)
+            await _check_empty(group)
             for name in [one.topic_name for one in request.topics]:
                 error = _error_of(context, name, topics.get(name))
                 if not error and name not in group.stored.topics:
@@ -180,7 +194,7 @@ async def delete_group(context: RequestContext, name: str, access: GroupAccess) 
             text = "it reads topics that this user may not read"
             note(context, "delete group", name, refused=text)
             raise Refused(Error.GROUP_AUTHORIZATION_FAILED, text)
-        _check_empty(group)
+        await _check_empty(group)
         for topic in list(group.stored.topics):
             await _delete_topic(group, topic)
         await group.log.record_shares([DeleteShareGroup(group=name)])

@@ -37,7 +37,7 @@ from woodpecker.kafka.wire.share_groups_api import (
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
 from woodpecker.streaming.core.queue_records import NAME_MAX_BYTES
-from woodpecker.streaming.core.share_groups import CreateShareGroup
+from woodpecker.streaming.core.share_groups import CreateShareGroup, room_problem
 
 SUBSCRIBED_MAX_COUNT = 10_000
 ID_MAX_CHARS = 1000
@@ -67,6 +67,7 @@ async def find(context: RequestContext, name: str) -> RunningShareGroup:
     """Return the group, which may not be created yet, if it is coordinated here. Raises: Refused."""
     queues = await queues_for(context, name)
     log = context.groups.log_of(name)
+    context.share_states.expire(context.runtime.monotonic_ms())
     return RunningShareGroup(name, log, context.share_states.of(log, name), queues, context.runtime)
 
 
@@ -78,7 +79,7 @@ async def proven(context: RequestContext, name: str, access: GroupAccess) -> Run
     return await find(context, name)
 
 
-async def create(context: RequestContext, group: RunningShareGroup) -> None:
+async def create(context: RequestContext, group: RunningShareGroup, *, has_topics: bool) -> None:
     """Create the group unless it exists. Raises: Refused: also if it is a consumer group [C94]."""
     if group.stored.is_created:
         return
@@ -92,6 +93,8 @@ async def create(context: RequestContext, group: RunningShareGroup) -> None:
             "group.id, or run `woodpecker group delete`"
         )
         raise Rejected(Error.GROUP_ID_NOT_FOUND, text)
+    if problem := room_problem(group.log.share_groups, group.name, has_topics=has_topics):
+        raise Rejected(Error.INVALID_REQUEST, problem)
     await group.log.record_shares([CreateShareGroup(group=group.name)])
 
 
@@ -132,7 +135,7 @@ async def _heartbeat(
         state.remove(key)
         return ShareHeartbeatResponse(member_id=key, member_epoch=LEAVE)
     member = await _updated(context, request, state.members.get(key))
-    await create(context, group)
+    await create(context, group, has_topics=bool(member.topics))
     _admit(context, group, member)
     is_ready = await _open_queues(group, member)
     assigned = assignment_of(member.topics, group.stored)
@@ -211,7 +214,7 @@ def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMembe
     if not state.members:
         # Queues are most likely to have been deleted while nobody was using them.
         state.openings.clear()
-    state.members[member.id] = member
+    state.members[member.id], state.has_had_members = member, True
     session_ms = number_of(group.stored.settings, SESSION_MS)
     state.session_ends_ms[member.id] = context.runtime.monotonic_ms() + session_ms
 

@@ -30,6 +30,7 @@ from woodpecker.streaming.core.groups import (
 from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
+from woodpecker.streaming.core.txn_records import in_parts
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
@@ -37,7 +38,6 @@ from woodpecker.streaming.node.sequencer import refusal_of
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
 
-COLUMN_ROOM_BYTES = 32 << 10  # for the offsets in one record
 OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 EXPIRE_MS = 3_600_000.0
 NOBODY = "no node serves the home of group {!r} now"
@@ -83,7 +83,8 @@ class LedGroupLog:
         before = None if is_pending else self.groups.get(group)
         changed = changes(before, offsets, self.leader.sequencer.next_tick)
         if changed:
-            await self._write([Commit(group=group, offsets=part) for part in _parts(changed)])
+            parts = in_parts(changed, _size_of)
+            await self._write([Commit(group=group, offsets=part) for part in parts])
         elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
             await self._settled()
         else:
@@ -126,9 +127,7 @@ class LedGroupLog:
         if vcids is None:
             await self._write([Forget(group=group)])
         elif vcids:
-            most = COLUMN_ROOM_BYTES // OFFSET_BYTES
-            cuts = range(0, len(vcids), most)
-            parts = [tuple(vcids[at : at + most]) for at in cuts]
+            parts = in_parts(vcids, lambda _: OFFSET_BYTES)
             await self._write([Forget(group=group, vcids=part) for part in parts])
 
     async def ended(self) -> None:
@@ -374,17 +373,5 @@ def _pchannel(group: str, homes: int) -> str:
     return f"p{home_of(group, homes)}"
 
 
-def _parts(
-    offsets: Sequence[tuple[int, Committed]],
-) -> Iterator[tuple[tuple[int, Committed], ...]]:
-    """Split the offsets into parts that each fit into one record."""
-    part: list[tuple[int, Committed]] = []
-    size = 0
-    for vcid, one in offsets:
-        cost = OFFSET_BYTES + len(one.metadata.encode())
-        if part and size + cost > COLUMN_ROOM_BYTES:
-            yield tuple(part)
-            part, size = [], 0
-        part.append((vcid, one))
-        size += cost
-    yield tuple(part)
+def _size_of(offset: tuple[int, Committed]) -> int:
+    return OFFSET_BYTES + len(offset[1].metadata.encode())

@@ -93,7 +93,7 @@ class ShareQueues:
         async def describe(channel: Channel, index: int) -> None:
             for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:
                 lag = one.waiting + one.running + one.delayed
-                found[index] = QueueProgress(start=one.first, lag=lag)
+                found[index] = QueueProgress(start=one.first, lag=lag, workers=one.workers)
 
         await self._in_partitions(topic, vcid, describe)
         return found

@@ -101,9 +101,27 @@ async def open_everywhere(
         except NotFound:
             await open_all(env, others, request)
         else:
-            await open_all(env, others, _inheriting(request.name, state))
+            await _inherit(env, others, request, state)
             return state
     return await _open_with_target(env, first, request)
+
+
+async def _inherit(
+    env: Environment, others: Sequence[ChannelInfo], request: OpenShared, state: SharedState
+) -> None:
+    """Give the other partitions the settings of the first, and the queue if they lack it."""
+    whole = _inheriting(request.name, state)
+    # Naming the dead-letter channel requires it to exist, which must not keep a worker from
+    # joining queues that are already there.
+    existing = replace(whole, start=None, dead_letters=request.dead_letters)
+    found = await asyncio.gather(
+        *(_open(env, info, existing) for info in others), return_exceptions=True
+    )
+    for outcome in found:
+        if isinstance(outcome, BaseException) and not isinstance(outcome, NotFound):
+            raise outcome
+    differing = [info for info, outcome in zip(others, found, strict=True) if outcome != state]
+    await open_all(env, differing, whole)
 
 
 async def open_added(

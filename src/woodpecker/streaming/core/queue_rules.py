@@ -15,6 +15,8 @@ from __future__ import annotations
 from msgspec import Struct
 
 RECLAIM_MS = 2_000
+# Any reader may create queues. They never expire, and each of them costs memory and time per batch.
+CHANNEL_QUEUES = 1_000
 QUEUE_UNFINISHED = 100_000
 NODE_UNFINISHED = 1_000_000
 # Every queue may have this many, so that the hung workers of other queues cannot stop it.

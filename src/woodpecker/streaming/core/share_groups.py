@@ -6,8 +6,12 @@ because all of them get all partitions. The fields below are a stored format.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 from msgspec.structs import replace
+
+GROUPS_MAX = 20_000  # rows in one log; they never expire
 
 
 class SharedTopic(Struct, frozen=True, kw_only=True, array_like=True):
@@ -67,6 +71,20 @@ class DeleteShareGroup(Struct, frozen=True, kw_only=True):
 
 
 ShareRecord = SetShareSettings | CreateShareGroup | SetSharedTopic | DeleteShareGroup
+
+
+def room_problem(groups: Mapping[str, ShareGroup], name: str, *, has_topics: bool) -> str | None:
+    """Say why a log takes no row for this name, or return None if it does.
+
+    A name without topics takes no permission at all, so such names get only half of the room.
+    """
+    if name in groups or len(groups) < (GROUPS_MAX if has_topics else GROUPS_MAX // 2):
+        return None
+    return (
+        f"there is no room for share group {name!r}, because its coordinator stores "
+        f"{len(groups):,} others: remove unused ones with `woodpecker group delete`, and the "
+        "settings of groups that were never started with `kafka-configs`"
+    )
 
 
 def after_record(before: ShareGroup, record: ShareRecord) -> ShareGroup:

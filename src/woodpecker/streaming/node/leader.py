@@ -45,6 +45,7 @@ from woodpecker.streaming.node.read.cursor_positions import CursorPositions
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -151,6 +152,7 @@ class PchannelLeader:
         self.isolation = Isolation(fold)
         self.holds = HoldChanges()
         self.cursor_positions = CursorPositions()
+        self.name_locks = NameLocks()
         self.listeners = TailListeners()
         self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()

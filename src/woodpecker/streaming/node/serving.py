@@ -12,6 +12,7 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.cursor_positions import CursorPositions
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
+from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
@@ -33,6 +34,7 @@ class Serving(Protocol):
     isolation: Isolation
     holds: HoldChanges
     cursor_positions: CursorPositions
+    name_locks: NameLocks
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

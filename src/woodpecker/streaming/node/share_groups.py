@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup
+from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.progress import write_record
+from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.share_requests import ConfigureShareGroup, ShareGroupSettings
 
 
@@ -14,15 +16,16 @@ async def configure_share_group(
 ) -> ShareGroupSettings:
     """Apply changes that a Kafka server has validated, and return the durable settings.
 
-    Raises: Refused (MOVED, LATER, UNAVAILABLE).
+    Raises: Refused (MOVED, LATER, UNAVAILABLE, INVALID).
     """
     if changes := dict.fromkeys(request.without) | dict(request.settings):
         if not await leader.has_level(QUEUES):
-            text = f"the log of {leader.name} has not reached feature level {QUEUES} yet"
-            raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
-        if leader.refusal is not None:
-            raise Refused(leader.refusal)
-        leader.sequencer.write_control(SetShareSettings(group=request.group, changes=changes))
+            later = f"the log of {leader.name} has not reached feature level {QUEUES} yet"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=later))
+        groups = leader.sequencer.fold.share_groups
+        if request.settings and (text := room_problem(groups, request.group, has_topics=False)):
+            raise invalid(text)
+        write_record(leader, SetShareSettings(group=request.group, changes=changes))
     group = leader.sequencer.fold.share_groups.get(request.group, ShareGroup())
     await leader.settled()
     await leader.prove()

@@ -8,6 +8,7 @@ import pytest
 from tests.unit.streaming.node.kit import EARLIEST, LATEST, VCID, P, produce, until
 from tests.unit.streaming.node.queue_kit import (
     NAME,
+    OTHER,
     Working,
     a_channel,
     next_leader,
@@ -22,6 +23,8 @@ from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.queue_records import Disposition, QueueSettings, Rejection
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.node.queues import registry
+from woodpecker.streaming.node.queues.source import resolve_start
 from woodpecker.streaming.node.queues.worker import UNLIMITED
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.testing.virtual import on_virtual_time
@@ -307,3 +310,34 @@ async def test_after_a_restore_or_a_loss_no_old_acknowledgement_finishes_a_new_m
         working = Working(await open_queue(member))
         assert await working.payloads(2) == [b"open", b"new"]
         assert working.worker.settle(ACK, [(2, 3)], generation=held.generation) == ((2, 3),)
+
+
+@on_virtual_time
+async def test_of_two_requests_that_give_a_name_to_both_kinds_only_one_succeeds(monkeypatch):
+    async def slowly(*arguments):
+        await asyncio.sleep(1)
+        return await resolve_start(*arguments)
+
+    monkeypatch.setattr(registry, "resolve_start", slowly)
+    async with a_channel() as (_, member, _):
+        fields = {"vcid": VCID, "cursor": NAME, "attach": True, "start": EARLIEST}
+        request = requests.OpenCursor(pchannel=P, holder="h", nonce="n", **fields)
+        outcomes = await asyncio.gather(
+            open_queue(member), member.endpoint.call(request), return_exceptions=True
+        )
+        assert sorted(isinstance(one, Refused) for one in outcomes) == [False, True]
+
+
+@on_virtual_time
+async def test_a_channel_has_a_limited_number_of_queues(monkeypatch):
+    monkeypatch.setattr(queue_rules, "CHANNEL_QUEUES", 2)
+    async with a_channel() as (_, member, _):
+        opening = (open_queue(member, name) for name in "abc")
+        outcomes = await asyncio.gather(*opening, return_exceptions=True)
+        (refused,) = [one for one in outcomes if isinstance(one, Refused)]
+        assert "subscription delete" in refused.refusal.message
+        await member.leader.queues.open(OTHER, "d", QueueSettings())
+        (_, kept), (_, deleted) = member.leader.queues.names(VCID)
+        await open_queue(member, kept)
+        await member.leader.queues.delete(VCID, deleted)
+        await open_queue(member, "d")

@@ -36,7 +36,11 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         await _check_target(leader, request, queue.settings.dead_letters)
     # Another worker may have created or changed it while this request waited.
     _check_fixed(request, queue.settings)
-    await queue.configure(_changed(queue.settings, request))
+    before, wanted = queue.settings, _changed(queue.settings, request)
+    await queue.configure(wanted)
+    if wanted != before and (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
+        what = f"alter subscription {name} of"
+        leader.context.authorizer.note(what, channel.name, principal=PRINCIPAL.get())
     settings = queue.settings
     return SharedState(
         ack_wait_ms=settings.ack_wait_ms,

@@ -14,13 +14,14 @@ from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core.queue_records import QueueProgress, QueueRecord, in_parts
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.share_groups import ShareRecord
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.sequencer import Answer, refusal_of
 
 RETRY_MS = 500  # while the log has no space
 
 
-def write_record(leader: Leading, record: QueueRecord) -> None:
+def write_record(leader: Leading, record: QueueRecord | ShareRecord) -> None:
     """Sequence a record. Quotas do not apply, so a full channel can be drained. Raises: Refused."""
     if leader.refusal is not None:
         raise Refused(leader.refusal)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming.core import queue_rules as rules
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.queue_deliveries import Deliveries
 from woodpecker.streaming.core.queue_records import (
@@ -15,7 +16,6 @@ from woodpecker.streaming.core.queue_records import (
     StartQueue,
     name_problem,
 )
-from woodpecker.streaming.core.queue_rules import RECLAIM_MS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
@@ -52,7 +52,7 @@ class Queues:
         self._ended: Refusal | None = None
         self._looking = asyncio.Lock()
         self._epoch_ms = runtime.now_us() / 1000 - runtime.monotonic_ms()
-        self._reclaim_until_ms = self._now_ms() + RECLAIM_MS
+        self._reclaim_until_ms = self._now_ms() + rules.RECLAIM_MS
         self._inherited_ends = {key: fold.offsets[key[0]].next for key in fold.queues}
         self._around = Surroundings(
             leader=leader,
@@ -84,7 +84,8 @@ class Queues:
                     # A newer leader may have it [C7].
                     await leader.prove()
                 else:
-                    await self._create(vcid, name, settings, start)
+                    async with leader.name_locks.of(vcid, name):
+                        await self._create(vcid, name, settings, start)
             queue = self.find(vcid, name)
             await leader.settled()
         refusal = self._ended or (_not_found(vcid, name) if queue is None else queue.ended)
@@ -119,9 +120,15 @@ class Queues:
         first, seq = await resolve_start(leader, vcid, start)
         await channel_of(leader, vcid)
         # Another request may have created it meanwhile, and must not see it reset.
-        if (vcid, name) not in leader.sequencer.fold.queues:
-            record = StartQueue(channel=vcid, name=name, settings=settings, first=first)
-            write_holding(leader, record, seq)
+        if (vcid, name) in leader.sequencer.fold.queues:
+            return
+        if len(self.names(vcid)) >= rules.CHANNEL_QUEUES:
+            raise invalid(
+                f"a channel may have {rules.CHANNEL_QUEUES:,} shared subscriptions and share groups: "
+                "delete unused ones with `woodpecker subscription delete`"
+            )
+        record = StartQueue(channel=vcid, name=name, settings=settings, first=first)
+        write_holding(leader, record, seq)
 
     def find(self, vcid: int, name: str) -> Queue | None:
         """Return a queue if this leader knows it. Its creation may not be durable yet."""

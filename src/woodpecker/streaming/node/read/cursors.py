@@ -43,18 +43,15 @@ async def _attach(
 ) -> requests.CursorState:
     name, start = _name(request.vcid, request.cursor), None
     for _ in range(TRIES):
-        if (request.vcid, request.cursor) in serving.sequencer.fold.queues:
-            text = (
-                f"{request.cursor!r} is a shared subscription of this channel: "
-                "subscribe with shared=True (--shared), or use another name"
-            )
-            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+        _refuse_if_shared(serving, request)
         try:
             cursor = await serving.log.cursor(name, create=False)
         except NotFound:
             start = start or await _held_start(serving, request, holds)
             place = "earliest" if is_archived(serving.sequencer.fold) else start.low
-            cursor = await serving.log.cursor(name, start=place)
+            async with serving.name_locks.of(request.vcid, request.cursor):
+                _refuse_if_shared(serving, request)
+                cursor = await serving.log.cursor(name, start=place)
         found = _record_of(cursor) if cursor.data else None
         # A cursor without data was created by a request that failed before it wrote the record.
         if found is None and start is None:
@@ -71,6 +68,15 @@ async def _attach(
         if wanted == found or await _write(serving, request, cursor, wanted):
             return _state(request, wanted)
     raise _contended(name)
+
+
+def _refuse_if_shared(serving: Serving, request: requests.OpenCursor) -> None:
+    if (request.vcid, request.cursor) in serving.sequencer.fold.queues:
+        text = (
+            f"{request.cursor!r} is a shared subscription of this channel: "
+            "subscribe with shared=True (--shared), or use another name"
+        )
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> requests.CursorState:
