@@ -78,7 +78,7 @@ def check(changes: Mapping[str, str | None], stored: Mapping[str, str]) -> None:
 def _expected(name: str, value: str) -> str:
     if len(value) > VALUE_MAX_CHARS:
         return f"at most {VALUE_MAX_CHARS} characters long"
-    if name in _MOST and (SETTINGS[name].expected(value) or int(value) > _MOST[name]):
+    if name in _MOST and (SETTINGS[name].expected(value) or int(value.strip()) > _MOST[name]):
         return f"a whole number from {SETTINGS[name].least} to {_MOST[name]}"
     if name != OFFSET_RESET:
         return SETTINGS[name].expected(value)

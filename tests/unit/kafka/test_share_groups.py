@@ -281,3 +281,9 @@ async def test_the_members_of_an_abandoned_group_do_not_stay_in_memory():
         await asyncio.sleep(120)
         await Sharer(client, group="h").heartbeat()
         assert not state.members
+
+
+@pytest.mark.parametrize("value", [" 5000\r\n", "\xa05000", "\x1c5000"])
+def test_a_number_may_have_any_white_space_around_it(value):
+    share_settings.check({LOCK: value}, {})
+    assert share_settings.number_of({LOCK: value}, LOCK) == 5000
