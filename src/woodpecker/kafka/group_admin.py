@@ -213,7 +213,7 @@ class GroupAdmin(Admin):
             assert time is not None
             found = await self._offsets(places, time, leaders)
         elif offset > (end := max(ends.values(), default=0)):
-            text = f"offset {offset} lies beyond the end of {topic!r}, which is {end}"
+            text = f"offset {offset} is beyond the end of {topic!r}, which is {end}"
             raise OutOfRange(f"{text}: {_instead_of(offset)}", tail=end)
         else:
             begins = await self._offsets(places, EARLIEST, leaders)
@@ -461,12 +461,12 @@ def _check(code: int, what: str) -> None:
     if code in (Error.NON_EMPTY_GROUP, Error.UNKNOWN_MEMBER_ID):
         raise Conflict(f"group {what!r} has members: stop its consumers first")
     if code == Error.INVALID_GROUP_ID:
-        raise InvalidRequest(f"{what!r} is no name of a group")
+        raise InvalidRequest(f"{what!r} is not a valid group name")
     if code == Error.TOPIC_AUTHORIZATION_FAILED:
         raise InvalidRequest(f"this user may not read topic {what!r}: see `woodpecker user grant`")
     if code == Error.GROUP_AUTHORIZATION_FAILED:
         raise InvalidRequest(
-            f"this user may not do that to group {what!r}: it takes a grant to read the group's topics, "
-            "and its name if another user was granted that; see `woodpecker user grant`"
+            f"this user may not do that to group {what!r}: that needs permission to read the group's topics, and a "
+            "grant on the group's name if another user has one; see `woodpecker user grant`"
         )
     raise Unavailable(f"{what!r}: the broker answered {error_name(code)}; try again")

@@ -164,8 +164,9 @@ def _problem(request: ShareHeartbeatRequest) -> str:
             0 < len(request.member_id) <= ID_MAX_CHARS
         ),
         f"{epoch} is not a member epoch": epoch < LEAVE,
-        "a member joins with a subscription": epoch == JOIN and names is None,
-        f"a member may name {SUBSCRIBED_MAX_COUNT} topics": len(names or ()) > SUBSCRIBED_MAX_COUNT,
+        "a joining member must send a subscription": epoch == JOIN and names is None,
+        f"a member may subscribe to at most {SUBSCRIBED_MAX_COUNT} topics": len(names or ())
+        > SUBSCRIBED_MAX_COUNT,
     }
     return next((text for text, is_true in problems.items() if is_true), "")
 
@@ -210,7 +211,9 @@ async def _updated(
 def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMember) -> None:
     state = group.state
     if member.id not in state.members and len(state.members) >= MEMBERS_MAX:
-        raise Rejected(Error.GROUP_MAX_SIZE_REACHED, f"a group may have {MEMBERS_MAX} members")
+        raise Rejected(
+            Error.GROUP_MAX_SIZE_REACHED, f"a group may have at most {MEMBERS_MAX} members"
+        )
     if not state.members:
         # Queues are most likely to have been deleted while nobody was using them.
         state.openings.clear()

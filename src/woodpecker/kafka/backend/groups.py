@@ -40,7 +40,7 @@ from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
 
 OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 EXPIRE_MS = 3_600_000.0
-NOBODY = "no node serves the home of group {!r} now"
+NOBODY = "no node is the coordinator of group {!r} now"
 
 
 class LedGroupLog:
@@ -202,10 +202,13 @@ class LedGroupLog:
         if leader.refusal is not None:
             raise refused(leader.refusal)
         if leader.sequencer.fold.counted_from < 0:
-            text = "this store is at feature level 1: `woodpecker cluster upgrade` lets consumer groups in"
+            text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable consumer groups"
             raise Refused(Error.LEADER_NOT_AVAILABLE, text)
         if leader.pressure.control_room_bytes <= 0:
-            raise Refused(Error.LEADER_NOT_AVAILABLE, f"the log of {leader.name} takes nothing now")
+            raise Refused(
+                Error.LEADER_NOT_AVAILABLE,
+                f"the log of {leader.name} is not accepting writes at the moment",
+            )
 
     async def _settled(self) -> None:
         try:
@@ -293,7 +296,7 @@ class LedGroups:
         self._look()
         led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
         if led is None or led.leader.refusal is not None:
-            text = f"the home of group {group!r} is not led here"
+            text = f"this member is not the coordinator of group {group!r}"
             raise Refused(Error.NOT_LEADER_OR_FOLLOWER, text)
         return led
 

@@ -223,7 +223,7 @@ class StreamingRole:
     def gate(self) -> UsersOnly:
         """Return the console's access policy. Raises: Unavailable: the process is starting."""
         if self.member is None:
-            raise Unavailable("this process starts: try again")
+            raise Unavailable("this process is still starting: try again")
         return UsersOnly(self.member.authorizer)
 
     async def connect_to_all(self) -> StreamingClient:
@@ -232,7 +232,7 @@ class StreamingRole:
         Raises: Unavailable: the process is starting.
         """
         if self.member is None:
-            raise Unavailable("this process starts: try again")
+            raise Unavailable("this process is still starting: try again")
         dialer, addresses = self._proven_dialer("console"), [self._address]
         return StreamingClient(dialer, addresses, timeout_s=CONSOLE_TIMEOUT_S, name="console")
 

@@ -60,7 +60,7 @@ class ProcessSettings:
     console_writes: bool = False
     console_hosts: frozenset[str] = frozenset()
     chosen: Mapping[str, int] = field(default_factory=dict)
-    when_lost: str = "another process goes by its name; give each node one of its own"
+    when_lost: str = "another process is using its name; give each node a unique name"
     kafka: KafkaSettings | None = None
     direct_port: int | None = None
     workers: int = 1
@@ -88,8 +88,8 @@ def make_settings(
         parse_address(str(values["advertise"]), "--advertise")
     elif host in ANY_HOST:
         raise InvalidRequest(
-            f"--listen {values['listen']} is every address of this machine: give --advertise HOST:PORT, "
-            "where clients, nodes and coordinators reach this one"
+            f"--listen {values['listen']} is a wildcard address: give --advertise HOST:PORT with the address at which "
+            "clients, nodes and coordinators reach this process"
         )
     if node and values.get("max_cost_per_month") is not None:
         _check_cost_limit(values)
@@ -160,8 +160,8 @@ def _check_cost_limit(values: Mapping[str, Any]) -> None:
 def _checked(stream: StreamSettings) -> StreamSettings:
     if 3 * stream.beat_ms > stream.session_ttl_ms:
         raise InvalidRequest(
-            f"beat_ms {stream.beat_ms} is above a third of session_ttl_ms {stream.session_ttl_ms}: one lost "
-            "beat would end a session"
+            f"beat_ms {stream.beat_ms} is above a third of session_ttl_ms {stream.session_ttl_ms}: one lost heartbeat "
+            "would end a session"
         )
     return stream
 

@@ -224,7 +224,7 @@ class PchannelLeader:
             await self.settled()
         except Refused:
             if self.sequencer.acked < meta.end:
-                raise (self.sequencer.ended or NotWritten("this life has ended")) from None
+                raise (self.sequencer.ended or NotWritten("this leader has stopped")) from None
 
     async def settled(self) -> None:
         """Wait until everything sequenced so far is acknowledged. Raises: Refused (MOVED)."""
@@ -477,7 +477,7 @@ class PchannelLeader:
     def _on_end(self, cause: WoodpeckerError) -> None:
         # The end is no cause for a warning if the leader was already stopping.
         level = logging.WARNING if self._closing is None else logging.INFO
-        _log.log(level, "%s: the owner's life under term %d ends: %s", self.name, self.term, cause)
+        _log.log(level, "%s: the leader of term %d stops: %s", self.name, self.term, cause)
         self.ended.set()
         self.queues.end(moved(str(cause)))
         self._room.set()

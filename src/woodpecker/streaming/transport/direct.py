@@ -50,7 +50,7 @@ class Direct(asyncio.BufferedProtocol):
             self._is_between_frames = False
         if size_bytes > max_bytes:
             self.abort()
-            raise ConnectionError(f"a frame of {size_bytes} bytes; {max_bytes} are taken at most")
+            raise ConnectionError(f"a frame of {size_bytes} bytes; the limit is {max_bytes}")
         return await self._take(size_bytes)
 
     async def write(self, frame: bytes, *, has_more: bool = False) -> None:

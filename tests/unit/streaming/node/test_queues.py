@@ -240,7 +240,7 @@ async def test_settings_change_durably_but_the_order_never_does():
             await open_queue(member, "other", ack_wait_ms=0)
         with pytest.raises(Refused, match="255 bytes"):
             await open_queue(member, "n" * 256)
-        with pytest.raises(Refused, match="no range"):
+        with pytest.raises(Refused, match="not a valid range"):
             Working(queue).worker.settle(ACK, [(-1, 5)])
 
 

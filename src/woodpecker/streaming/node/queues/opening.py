@@ -71,9 +71,7 @@ async def check_dead_letters(
         raise Refused(refusal)
     if refusal is not None:
         # The same words for a hidden channel as for a missing one, so that nothing is revealed.
-        text = (
-            f"{principal.who} may not send dead letters to {target!r}: that takes the right write"
-        )
+        text = f"{principal.who} may not send dead letters to {target!r}: that needs the write permission"
         authorizer.note(Right.WRITE, target, principal=principal, refused=text)
         raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
     if record is None:

@@ -122,5 +122,5 @@ class Worker:
         given = list(ranges)
         for first, end in given:
             if not 0 <= first <= end < NEVER:
-                raise invalid(f"{first} to {end} is no range of offsets")
+                raise invalid(f"{first} to {end} is not a valid range of offsets")
         return merged(given)

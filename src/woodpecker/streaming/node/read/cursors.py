@@ -83,13 +83,15 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
     """Store a subscription's progress or reset it. Raises: Refused, WoodpeckerError."""
     await channel_of(serving, request.vcid)
     if len(request.ranges) > serving.settings.cursor_ranges:
-        text = f"{len(request.ranges)} ranges; allowed are {serving.settings.cursor_ranges}"
+        text = f"{len(request.ranges)} ranges; the limit is {serving.settings.cursor_ranges}"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     if request.done.seq > serving.sequencer.acked:
         # A replaced leader's log may end before what its successor has delivered.
         await serving.prove()
     if not 0 <= request.done.seq <= serving.sequencer.acked or request.done.low > request.done.seq:
-        text = f"{request.done} is no place in this log, which ends at {serving.sequencer.acked}"
+        text = (
+            f"{request.done} is not a position in this log, which ends at {serving.sequencer.acked}"
+        )
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     for _ in range(TRIES):
         cursor = await _find(serving.log, request)
@@ -219,7 +221,7 @@ def done_seq_of(cursor: Cursor) -> int:
 
 
 def _contended(name: str) -> Refused:
-    text = f"subscription {name!r} is being changed by others all the time; try again"
+    text = f"subscription {name!r} keeps being changed by other clients; try again"
     return Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=100))
 
 
