@@ -45,18 +45,22 @@ def connect(
     key: str | None = None,
     key_file: PathLike | None = None,
 ) -> StreamingClient:
-    """Connect to a streaming service. Use the result with ``async with``.
+    """Return a client for a streaming service. Use it in ``async with``.
+
+    Opening the client does not wait for the service. The first call does.
 
     Args:
-        addresses: ``host:port`` of any coordinators or nodes, as a list or joined by commas. Each
-            may start with ``grpc://``.
-        timeout_s: how long a call or a message is retried before it fails.
-        name: the name that this client shows to the service.
-        secret, secret_file, tls_ca, tls_cert, tls_key: as for ``woodpecker.connect``.
-        key, key_file: a user's key, as printed by ``woodpecker user add``. The default is
+        addresses: The ``host:port`` of one or more members, as a list or joined by commas. Each may
+            start with ``grpc://``. One reachable member is enough.
+        timeout_s: How long a call or a message is retried before it fails.
+        name: The name that this client shows to the service. The default identifies the program,
+            process and host, as in ``billing.py[4711]@web-3``.
+        runtime: Replaces the clock, randomness and tasks in tests.
+        secret, secret_file, tls_ca, tls_cert, tls_key: The same as in ``woodpecker.connect``.
+        key, key_file: A user's key, as printed by ``woodpecker user add``. The default is
             ``WOODPECKER_KEY`` or ``WOODPECKER_KEY_FILE``. The key itself is never sent.
-
-    Raises: InvalidRequest: an address or a file is invalid, or the ``grpc`` extra is not installed.
+    Raises:
+        InvalidRequest: An address or a file is invalid, or the ``grpc`` extra is not installed.
     """
     access = make_access(
         os.environ,

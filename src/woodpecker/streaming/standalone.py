@@ -56,7 +56,7 @@ class Standalone:
         """Return a client of this service, to use in ``async with``.
 
         Close the client before the service stops. The arguments are those of
-        ``woodpecker.streaming.connect``.
+        ``woodpecker.streaming.connect``, except that ``name`` is empty by default.
         """
         if self._network is None:
             raise Closed(
