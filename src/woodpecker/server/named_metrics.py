@@ -8,8 +8,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from woodpecker.observability.prometheus import PREFIX
-from woodpecker.streaming.node.meters.board import summed
-from woodpecker.streaming.node.meters.service import Meters
+from woodpecker.streaming.meters.board import summed
+from woodpecker.streaming.meters.service import Meters
 
 # The help text and the labels of each metric.
 GAUGES = {

@@ -24,9 +24,9 @@ from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.member import Member, Roles
-from woodpecker.streaming.node.meters import groups
-from woodpecker.streaming.node.meters.board import OTHERS, choose
-from woodpecker.streaming.node.meters.service import Meters
+from woodpecker.streaming.meters.board import OTHERS, choose
+from woodpecker.streaming.meters.service import Meters
+from woodpecker.streaming.node import partition_ends
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -139,7 +139,7 @@ async def acknowledge(channel, name, count, **options):
 
 @on_virtual_time
 async def test_a_group_without_consumers_lags_in_the_partitions_of_all_members(monkeypatch):
-    monkeypatch.setattr(groups, "CHANNELS_A_PAGE", 1)
+    monkeypatch.setattr(partition_ends, "CHANNELS_A_PAGE", 1)
     async with a_cluster() as cluster:
         await cluster.fill("t", 10, 20, 30, 40)
         await cluster.fill("unread", 5)

@@ -47,7 +47,7 @@ from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.coordinator.context import never
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.meters.service import Meters
+from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.standalone import settings_for

@@ -27,8 +27,8 @@ from woodpecker.streaming.meter_requests import ListEnds
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
-from woodpecker.streaming.node.meters.groups import list_ends
 from woodpecker.streaming.node.owner import PchannelOwner
+from woodpecker.streaming.node.partition_ends import list_ends
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests

@@ -6,23 +6,14 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.access import possible_topic
 from woodpecker.streaming.core.expiry import occupied_bytes
+from woodpecker.streaming.meters.board import OTHERS, Board, Labels, Turns, shown_as
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.meters.board import OTHERS, Board, Labels, Turns, shown_as
+from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.streaming.node.upkeep.metrics import Traffic
 
 Totals = tuple[int, int, int]  # messages written, their bytes, and messages delivered
 _NOTHING = (0, 0, 0)
-
-
-def topic_of(channel: str) -> str:
-    """Return the topic under which a channel is counted.
-
-    An ordinary channel named ``db:5432`` is counted under ``db``. Only its record tells it from a
-    partition, and reading that would cost a request to the store for each channel.
-    """
-    return possible_topic(channel) or channel
 
 
 class TopicMeter:

@@ -14,38 +14,14 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.meter_requests import ListEnds, PartitionEnds
+from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
-from woodpecker.streaming.node.meters.topics import topic_of
 
-CHANNELS_A_PAGE = 1_000
 LOGS_AT_ONCE = 16
 ANSWER_MS = 2_000
 
 _Partition = tuple[str, int, int]  # its topic, start and end
-
-
-async def list_ends(leader: PchannelLeader, request: ListEnds) -> PartitionEnds:
-    """Answer with one page of the log's channels."""
-    fold = leader.sequencer.fold
-    following = sorted([vcid for vcid in fold.offsets if vcid > request.after])
-    vcids = following[:CHANNELS_A_PAGE]
-    return PartitionEnds(
-        vcids=vcids,
-        topics=[topic_of(fold.vchannels[vcid].name) for vcid in vcids],
-        starts=[_start_of(fold, vcid) for vcid in vcids],
-        ends=[fold.offsets[vcid].next for vcid in vcids],
-        more=len(following) > len(vcids),
-    )
-
-
-def _start_of(fold: Fold, vcid: int) -> int:
-    """Return the first offset that is kept, as far as the fold knows it without a read."""
-    archive = fold.archives.of(vcid)
-    archived = archive.slices[0].first_offset if archive.slices else archive.end_offset
-    return max(fold.offsets[vcid].start, archived)
 
 
 class GroupMeter:

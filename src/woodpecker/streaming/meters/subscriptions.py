@@ -15,9 +15,9 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
-from woodpecker.streaming.node.meters.topics import topic_of
+from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.streaming.node.queues.source import resolve_start
 from woodpecker.streaming.node.read.starts import start_of
 

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.meters.groups import GroupMeter
+from woodpecker.streaming.meters.subscriptions import SubscriptionMeter
+from woodpecker.streaming.meters.topics import TopicMeter
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.meters.groups import GroupMeter
-from woodpecker.streaming.node.meters.subscriptions import SubscriptionMeter
-from woodpecker.streaming.node.meters.topics import TopicMeter
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.settings import StreamSettings
 

@@ -1,0 +1,40 @@
+"""Tells other members where the partitions of a log end, so that they can measure lag."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.meter_requests import ListEnds, PartitionEnds
+from woodpecker.streaming.node.leader import PchannelLeader
+
+CHANNELS_A_PAGE = 1_000
+
+
+def topic_of(channel: str) -> str:
+    """Return the topic under which a channel is counted.
+
+    An ordinary channel named ``db:5432`` is counted under ``db``. Only its record tells it from a
+    partition, and reading that would cost a request to the store for each channel.
+    """
+    return possible_topic(channel) or channel
+
+
+async def list_ends(leader: PchannelLeader, request: ListEnds) -> PartitionEnds:
+    """Answer with one page of the log's channels."""
+    fold = leader.sequencer.fold
+    following = sorted([vcid for vcid in fold.offsets if vcid > request.after])
+    vcids = following[:CHANNELS_A_PAGE]
+    return PartitionEnds(
+        vcids=vcids,
+        topics=[topic_of(fold.vchannels[vcid].name) for vcid in vcids],
+        starts=[_start_of(fold, vcid) for vcid in vcids],
+        ends=[fold.offsets[vcid].next for vcid in vcids],
+        more=len(following) > len(vcids),
+    )
+
+
+def _start_of(fold: Fold, vcid: int) -> int:
+    """Return the first offset that is kept, as far as the fold knows it without a read."""
+    archive = fold.archives.of(vcid)
+    archived = archive.slices[0].first_offset if archive.slices else archive.end_offset
+    return max(fold.offsets[vcid].start, archived)
