@@ -22,6 +22,7 @@ CLASSES = (
     streaming.Producer,
     streaming.Transaction,
     streaming.Subscription,
+    streaming.SharedSubscription,
 )
 # Other parts of the package call these; the manual does not offer them to users.
 INTERNAL = {"environment", "session", "message", "check_batch", "keep_alive", "spawn", "sleep_ms"}
@@ -163,6 +164,25 @@ def compact(client, partitions):
     yield [(message.key, message.is_tombstone) for message in channel.consume(end="tail")]
 
 
+def work(client, partitions):
+    channel = client.create_channel("jobs", partitions=partitions)
+    with channel.producer() as producer:
+        producer.send(b"job", key=b"k")
+    with channel.subscribe("resize", shared=True, dead_letters="failed") as jobs:
+        yield jobs.open().name, repr(jobs)
+        jobs.nack(next(jobs))
+        (message,) = jobs.take(5)
+        yield message.payload, message.delivery_count, jobs.extend(message)
+        jobs.reject(message, reason="too large")
+        yield jobs.flush()
+        while not channel.describe_queue("resize").dead:
+            assert jobs.take(timeout_s=0) == []
+        yield channel.redrive("resize")
+        yield jobs.ack(jobs.take()), jobs.close()
+    channel.alter_queue("resize", max_deliveries=3)
+    yield channel.describe_queue("resize")
+
+
 def scenario(client, partitions):
     client.open().create_channel("orders", partitions=partitions, retention_age_s=60)
     client.alter_channel("orders", attributes={"team": "shop"})
@@ -173,6 +193,7 @@ def scenario(client, partitions):
     yield from produce(channel)
     yield from consume(channel)
     yield from compact(client, partitions)
+    yield from work(client, partitions)
     yield [made.name for made in client.create_channels(["x", "y"])]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
     yield client.delete_channel("x"), client.list_channels(), client.close()

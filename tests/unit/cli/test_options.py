@@ -102,7 +102,7 @@ def test_settings_from_the_environment_decide_too(warnings):
         ("log create x --retention-bytes 1,5GB", "or a size such as 500kB"),
         ("bench stream --rate nan", "--rate nan"),
         ("consume x --type \udce4", "--type b'\\xe4' is not UTF-8"),
-        ("subscribe x \udce4", "CURSOR b'\\xe4' is not UTF-8"),
+        ("subscribe x \udce4", "SUBSCRIPTION b'\\xe4' is not UTF-8"),
         ("broadcast \udce4 --to a", "KEY b'\\xe4' is not UTF-8"),
         ("log create x --attribute a=\udce4", "--attribute"),
         ("user add ann --certificate \udce4", "--certificate"),
