@@ -1,14 +1,14 @@
 """Infers a schema from JSON payloads.
 
 Arrow's own inference gives up at the first conflict and takes some strings for times. This one
-keeps the first type that it sees, so that the payload that disagrees is reported with its position.
+chooses the type that most values of a field have, so that only the odd payloads do not fit.
 """
 
 from __future__ import annotations
 
 from codecs import BOM_UTF8
+from collections import Counter
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -27,43 +27,54 @@ _SCALARS: dict[type, pa.DataType] = {
 }
 
 
-class Inference:
-    """Collects the shape of payloads: a scalar's class, a dict of shapes, or a list of one shape."""
+class _Shape:
+    """Describes the values that were found at one place in the payloads."""
+
+    __slots__ = ("counts", "fields", "item")
 
     def __init__(self) -> None:
-        self._shape: dict[str, Any] = {}
+        self.counts: dict[type, int] = {}
+        self.fields: dict[str, _Shape] = {}
+        self.item: _Shape | None = None
+
+
+class Inference:
+    """Counts the types of the values in each field."""
+
+    def __init__(self) -> None:
+        self._shape = _Shape()
         self._fields = 0
 
     def add(self, payloads: Iterable[bytes | None]) -> None:
-        """Widen the schema for these payloads. Raises: InvalidRequest: there are too many fields."""
+        """Count the values of these payloads. Raises: InvalidRequest: there are too many fields."""
         for payload in payloads:
             try:
                 value = msgspec.json.decode((payload or b"").removeprefix(BOM_UTF8))
             except (msgspec.DecodeError, ValueError, RecursionError):
                 # Reading reports this payload.
                 continue
-            self._widen(self._shape, value, 0)
+            if type(value) is dict:
+                self._count(self._shape, value, 0)
 
     def schema(self) -> pa.Schema:
         """Return the fields in the order in which they first appeared."""
-        return pa.schema([(name, _type_of(shape)) for name, shape in self._shape.items()])
+        return pa.schema([(name, _type_of(shape)) for name, shape in self._shape.fields.items()])
 
-    def _widen(self, shape: object, value: object, depth: int) -> object:
+    def _count(self, shape: _Shape, value: object, depth: int) -> None:
         if value is None or depth > MAX_DEPTH:
-            return shape
-        if shape is None:
-            shape = {} if type(value) is dict else [None] if type(value) is list else type(value)
-        if isinstance(shape, dict) and isinstance(value, dict):
+            return
+        kind = type(value)
+        shape.counts[kind] = shape.counts.get(kind, 0) + 1
+        if type(value) is dict:
             for name, item in value.items():
-                if name not in shape:
+                if name not in shape.fields:
                     self._count_field()
-                elif shape[name] is type(item):
-                    continue
-                shape[name] = self._widen(shape.get(name), item, depth + 1)
-        elif isinstance(shape, list) and isinstance(value, list):
+                    shape.fields[name] = _Shape()
+                self._count(shape.fields[name], item, depth + 1)
+        elif type(value) is list:
+            shape.item = shape.item or _Shape()
             for item in value:
-                shape[0] = self._widen(shape[0], item, depth + 1)
-        return float if shape is int and type(value) is float else shape
+                self._count(shape.item, item, depth + 1)
 
     def _count_field(self) -> None:
         self._fields += 1
@@ -74,11 +85,16 @@ class Inference:
             )
 
 
-def _type_of(shape: object) -> pa.DataType:
-    if isinstance(shape, dict):
+def _type_of(shape: _Shape | None) -> pa.DataType:
+    if shape is None or not shape.counts:
+        return pa.string()
+    votes = Counter[type]()
+    for kind, count in shape.counts.items():
+        votes[float if kind is int and float in shape.counts else kind] += count
+    # In a tie, the type that came first wins.
+    kind = max(votes, key=votes.__getitem__)
+    if kind is dict:
         # Parquet and DuckDB have no struct without fields.
-        fields = shape or {"_": None}
+        fields = shape.fields or {"_": _Shape()}
         return pa.struct([(name, _type_of(inner)) for name, inner in fields.items()])
-    if isinstance(shape, list):
-        return pa.list_(_type_of(shape[0]))
-    return _SCALARS[shape] if isinstance(shape, type) else pa.string()
+    return pa.list_(_type_of(shape.item)) if kind is list else _SCALARS[kind]

@@ -109,6 +109,15 @@ class JsonParser:
         return reason[:REASON_CHARS]
 
 
+def is_malformed(payload: bytes, reason: str) -> bool:
+    """Return whether a payload that does not fit for ``reason`` would fit no other schema either."""
+    try:
+        value = msgspec.json.decode(payload.removeprefix(BOM_UTF8))
+    except _NOT_AN_OBJECT:
+        return True
+    return not isinstance(value, dict) or "was specified twice" in reason
+
+
 def _whole(column: pa.ChunkedArray[Any]) -> Column:
     chunks: list[Any] = column.chunks
     whole: Column = chunks[0] if len(chunks) == 1 else pa.concat_arrays(chunks)

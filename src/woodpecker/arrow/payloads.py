@@ -9,7 +9,7 @@ from typing import Any, TypeAlias, get_args
 import pyarrow as pa
 
 from woodpecker.arrow import OnError, OnUnknownField, PayloadForm
-from woodpecker.arrow.json_columns import JsonParser
+from woodpecker.arrow.json_columns import JsonParser, is_malformed
 from woodpecker.arrow.rows import Column, Rows, Source
 from woodpecker.errors import InvalidRequest
 
@@ -93,16 +93,17 @@ class Converter:
             columns.append(pa.array(errors, pa.string()))
         elif reasons:
             row = min(reasons)
+            advice = self._advice(rows.payloads[row].as_py(), reasons[row])
             raise InvalidRequest(
                 f"the payload at {self._source.describe(rows, row)} does not fit: "
-                f"{reasons[row].rstrip('. ')}. {self._advice()}"
+                f"{reasons[row].rstrip('. ')}. {advice}"
             )
         return pa.RecordBatch.from_arrays([*rows.fixed.columns, *columns], schema=self.schema)
 
-    def _advice(self) -> str:
+    def _advice(self, payload: bytes, reason: str) -> str:
         form = self._form
         advice = "Use errors='null' to get nulls and an error column instead"
-        if form.payload == "json" and form.schema is None:
+        if form.payload == "json" and form.schema is None and not is_malformed(payload, reason):
             count = form.infer_rows or INFER_ROWS
             return (
                 f"The schema was inferred from up to {count} payloads at the start. "

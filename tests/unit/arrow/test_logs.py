@@ -118,7 +118,7 @@ MISFITS = [
 @pytest.mark.parametrize("misfit", MISFITS, ids=lambda misfit: repr(misfit[:20]))
 def test_a_payload_that_does_not_fit_is_named_or_marked(log, misfit):
     write(log, [b'{"n": 0, "s": ""}', misfit, b'{"n": 2}', b""])
-    with pytest.raises(wp.InvalidRequest, match=r"seq 1 of log 'orders'.*inferred from up to 1 "):
+    with pytest.raises(wp.InvalidRequest, match=r"seq 1 of log 'orders'.*errors='null'"):
         log.to_arrow(payload="json", infer_rows=1).read_all()
     table = log.to_arrow(payload="json", infer_rows=1, errors="null")
     assert column(table, "n") == [0, None, 2, None]
@@ -257,3 +257,36 @@ def test_the_command_refuses_a_terminal(cli, monkeypatch):
         table_flags, "sys", SimpleNamespace(stdout=SimpleNamespace(isatty=lambda: True))
     )
     assert "terminal" in cli.fails(3, "read", "orders", "--format", "parquet")
+
+
+@pytest.mark.parametrize(
+    ("odd", "usual"),
+    [(b'"n/a"', b"1"), (b"1", b'{"a":1}'), (b'{"a":"n/a"}', b'{"a":1}'), (b"[true]", b"[1.5]")],
+)
+def test_a_field_gets_the_type_that_most_payloads_have(log, odd, usual):
+    write(log, [b'{"total":%s}' % value for value in (odd, b"null", b"null", usual, usual)])
+    errors = column(log.to_arrow(payload="json", errors="null"), "error")
+    assert [bool(error) for error in errors] == [True, False, False, False, False]
+
+
+def test_integers_and_fractions_count_together(log):
+    write(log, [b'{"n":%s}' % value for value in (b'"a"', b'"b"', b"1", b"2.5", b"3")])
+    assert column(log.to_arrow(payload="json", errors="null"), "n") == [None, None, 1, 2.5, 3]
+
+
+@pytest.mark.parametrize(
+    ("misfit", "helps"),
+    [
+        (b'{"n":', False),
+        (b"", False),
+        (b"[]", False),
+        (b'{"n":1,"n":2}', False),
+        (b'{"a":1}', True),
+    ],
+)
+def test_a_schema_is_advised_only_where_it_would_help(log, misfit, helps):
+    write(log, [b'{"n": 0}', misfit])
+    with pytest.raises(wp.InvalidRequest, match="errors='null'") as caught:
+        log.to_arrow(payload="json", infer_rows=1).read_all()
+    assert ("inferred from up to 1 " in str(caught.value)) == helps
+    assert ("infer_rows" in str(caught.value)) == helps
