@@ -103,6 +103,7 @@ def test_without_a_store_a_command_says_what_it_needs(tmp_path, command, need):
     done = Cli(str(tmp_path / "none"))(*command.split())
     assert done.exit_code != 0
     assert need in done.stderr
+    assert done.stderr.endswith(f"{tmp_path / 'none'}\n")
 
 
 @on_virtual_time

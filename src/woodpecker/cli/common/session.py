@@ -173,5 +173,7 @@ def needing_the_store(reason: str) -> Iterator[None]:
         yield
     except NotFound as error:
         if str(error).startswith("there is no Woodpecker store"):
-            raise NotFound(f"{reason}; {error}") from error
+            # The advice to create a store would mislead, because the service has one.
+            missing = str(error).rpartition(": ")[0]
+            raise NotFound(f"{reason}; {missing}") from error
         raise
