@@ -279,3 +279,24 @@ async def test_a_compacted_topic_gives_what_is_left_at_its_offsets(monkeypatch):
         done = [said(offset, offset, ACCEPT) for offset in (1, 3, 5, 6)]
         assert await member.acknowledge(*done) == Error.NONE
         assert await progress(client) == [(7, 0)]
+
+
+@on_virtual_time
+async def test_dead_letters_have_their_reason_and_their_kafka_time():
+    async with two_members({"share.delivery.count.limit": "2"}) as (service, _, a, _):
+        await (await service.native.open_channel("t")).alter_queue("g", dead_letters="dead")
+        await a.take(max_records=2)
+        assert await a.acknowledge(said(0, 0, REJECT), said(1, 1, RELEASE)) == Error.NONE
+        assert await a.take(max_records=1) == [(b"1", 2)]
+        assert await a.acknowledge(said(1, 1, RELEASE)) == Error.NONE
+        dead = await service.native.open_channel("dead")
+        async with asyncio.timeout(60):
+            while len(table := await dead.to_arrow().read_all()) < 2:
+                await asyncio.sleep(1)
+    headers = [{one["name"]: one["value"] for one in row} for row in table["headers"].to_pylist()]
+    assert [one[b"woodpecker.dead.reason"] for one in headers] == [
+        b"rejected by a member of the share group",
+        b"max_deliveries (2) reached: released by a member of the share group",
+    ]
+    assert table["kafka_time"].cast("int64").to_pylist() == [1_000, 1_000]
+    assert b"kafka.timestamp" not in headers[0]

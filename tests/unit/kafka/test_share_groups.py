@@ -216,12 +216,15 @@ async def test_kinds_of_groups_do_not_mix(caplog):
 
 
 @on_virtual_time
-async def test_the_name_of_an_ordinary_subscription_is_refused():
+async def test_the_name_of_an_ordinary_subscription_is_refused(caplog):
     async with a_topic() as (service, client):
         async with (await service.native.open_channel("t")).subscribe("g"):
+            await Sharer(client).send()
             refused = await Sharer(client).send()
         assert refused.error_code == Error.INVALID_REQUEST
-        assert "subscription" in refused.error_message
+        assert "`woodpecker subscription delete CHANNEL g`" in refused.error_message
+        # librdkafka does not show the message, so the server logs it.
+        assert caplog.text.count("is an ordinary subscription") == 1
 
 
 @on_virtual_time

@@ -23,6 +23,7 @@ from woodpecker.streaming.node.queues.queue import Queue
 
 INT16_MAX = 0x7FFF
 REJECTED = "rejected by a member of the share group"
+RELEASED = "released by a member of the share group"
 
 
 def _ignore(_count: int, _size_bytes: int) -> None:
@@ -112,7 +113,8 @@ class QueueWorker:
             raise Refused(Error.INVALID_RECORD_STATE, text)
         try:
             for disposition, ranges in dispositions.items():
-                self._worker.settle(disposition, ranges, reason=REJECTED)
+                reason = REJECTED if disposition is Disposition.REJECT else RELEASED
+                self._worker.settle(disposition, ranges, reason=reason)
         except refusals.Refused as error:
             raise refused(error.refusal) from error
         outcome: asyncio.Future[Refused | None] = asyncio.get_running_loop().create_future()

@@ -21,6 +21,7 @@ from woodpecker.streaming import unpacking
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import Deliveries
+from woodpecker.streaming.core import dead_letters
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
     EndForm,
@@ -193,11 +194,15 @@ class _Gathered:
         if is_tombstone(payload, properties):
             self._payloads[row] = None
             properties = tuple(pair for pair in properties if pair[0] != TOMBSTONE)
-        if properties and properties[-1][0] == unpacking.TIME:
-            text = properties[-1][1]
+        # The time is the last property, but for those that a dead letter gets.
+        at = len(properties) - 1
+        while at >= 0 and properties[at][0].startswith(dead_letters.PREFIX):
+            at -= 1
+        if at >= 0 and properties[at][0] == unpacking.TIME:
+            text = properties[at][1]
             if text == b"-1" or (text.isdigit() and len(text) < 19):
                 self._kafka_times[row] = None if text == b"-1" else int(text)
-                properties = properties[:-1]
+                properties = (*properties[:at], *properties[at + 1 :])
         self._headers[row] = properties
 
     def _count_bytes(self, first: int) -> None:

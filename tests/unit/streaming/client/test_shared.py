@@ -481,3 +481,21 @@ def test_threads_share_a_blocking_subscription():
             assert len(set(pool.map(work, range(3)))) == 3
             jobs.nack(jobs.take())
             assert [message.delivery_count for message in jobs.take()] == [2]
+
+
+@on_virtual_time
+async def test_removing_or_replacing_dead_letters_needs_the_permission_for_the_old_channel():
+    async with service("m*") as (ann, admin, _):
+        own = await admin.create_channel("mail", partitions=2)
+        channel = await ann.open_channel("mail")
+        await drain(own, dead_letters="db:5432")
+        for target in ("", "mine"):
+            with pytest.raises(InvalidRequest, match="may not stop the dead letters"):
+                await channel.alter_queue("w", dead_letters=target)
+            with pytest.raises(InvalidRequest, match="may not stop the dead letters"):
+                await worker(channel, dead_letters=target).open()
+        assert "mine" not in await admin.list_channels()
+        assert (await channel.alter_queue("w", ack_wait_s=9)).dead_letters == "db:5432"
+        await own.alter_queue("w", dead_letters="mine")
+        await admin.delete_channel("mine")
+        assert (await channel.alter_queue("w", dead_letters="")).dead_letters is None

@@ -22,6 +22,7 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
     Raises: Refused, WoodpeckerError.
     """
     vcid, name = request.vcid, check_name(request.name, "subscription")
+    checked: str | None = None
     try:
         queue = await leader.queues.open(vcid, name)
     except Refused as error:
@@ -31,11 +32,12 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         queue = await leader.queues.open(
             vcid, name, _changed(QueueSettings(), request), request.start
         )
-    else:
-        _check_fixed(request, queue.settings)
-        await _check_target(leader, request, queue.settings.dead_letters)
-    # Another worker may have created or changed it while this request waited.
+        checked = request.dead_letters or ""
     _check_fixed(request, queue.settings)
+    # Another worker may create or change the queue while this request waits.
+    while checked != queue.settings.dead_letters:
+        checked = queue.settings.dead_letters
+        await _check_target(leader, request, checked)
     before, wanted = queue.settings, _changed(queue.settings, request)
     await queue.configure(wanted)
     if wanted != before and (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
@@ -65,15 +67,8 @@ async def check_dead_letters(
     check_name(target, "channel")
     record = await _record_of(leader, target)
     topic = "" if record is None else record.topic
-    authorizer, principal = leader.context.authorizer, PRINCIPAL.get()
-    refusal = authorizer.refusal(Right.WRITE, target, principal, topic) if is_new else None
-    if refusal is not None and refusal.kind is ErrorCode.UNAVAILABLE:
-        raise Refused(refusal)
-    if refusal is not None:
-        # The same words for a hidden channel as for a missing one, so that nothing is revealed.
-        text = f"{principal.who} may not send dead letters to {target!r}: that needs the write permission"
-        authorizer.note(Right.WRITE, target, principal=principal, refused=text)
-        raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
+    if is_new:
+        _check_may_write(leader, target, topic, "send dead letters to")
     if record is None:
         text = f"there is {NO_DEAD_LETTER_CHANNEL} {target!r}: create it first"
         raise Refused(
@@ -91,8 +86,26 @@ async def check_dead_letters(
 
 
 async def _check_target(leader: PchannelLeader, request: OpenShared, stored: str) -> None:
+    if stored and request.dead_letters not in (None, stored):
+        # Otherwise any reader could have the dead letters dropped, or take them for itself.
+        record = await _record_of(leader, stored)
+        topic = "" if record is None else record.topic
+        _check_may_write(leader, stored, topic, "stop the dead letters that go to")
     if target := request.dead_letters:
         await check_dead_letters(leader, request.vcid, target, is_new=target != stored)
+
+
+def _check_may_write(leader: PchannelLeader, target: str, topic: str, action: str) -> None:
+    authorizer, principal = leader.context.authorizer, PRINCIPAL.get()
+    refusal = authorizer.refusal(Right.WRITE, target, principal, topic)
+    if refusal is None:
+        return
+    if refusal.kind is ErrorCode.UNAVAILABLE:
+        raise Refused(refusal)
+    # The same words for a hidden channel as for a missing one, so that nothing is revealed.
+    text = f"{principal.who} may not {action} {target!r}: that needs the permission to write to it"
+    authorizer.note(Right.WRITE, target, principal=principal, refused=text)
+    raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 async def _record_of(leader: PchannelLeader, name: str) -> VchannelRecord | None:

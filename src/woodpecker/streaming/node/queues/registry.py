@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Callable
 
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
@@ -115,7 +116,8 @@ class Queues:
         if await has_cursor(leader.log, vcid, name):
             raise invalid(
                 f"{name!r} is an ordinary subscription of this channel, so it cannot be shared: "
-                "use another name, or delete it with `woodpecker subscription delete`"
+                "use another name, or delete it with "
+                f"`woodpecker subscription delete CHANNEL {shlex.quote(name)}`"
             )
         first, seq = await resolve_start(leader, vcid, start)
         await channel_of(leader, vcid)
