@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import json
 import sys
 
@@ -17,8 +19,34 @@ PAGE = "docs/queues.md"
 
 
 def test_the_idempotent_worker(shell):
-    (program,) = pages.blocks(PAGE, "python", section="A worker")
+    program, _ = pages.blocks(PAGE, "python", section="A worker")
     assert shell.run(program, (sys.executable,)) == "(750,)\n"
+
+
+def test_the_arguments_for_a_cluster():
+    _, snippet = pages.blocks(PAGE, "python", section="A worker")
+    call = ast.parse(snippet).body[0].items[0].context_expr
+    connect = inspect.signature(eval(ast.unparse(call.func)))
+    assert connect.bind(*call.args, **{one.arg: one.value for one in call.keywords}).kwargs
+
+
+def test_the_reasons_of_dead_letters():
+    (query,) = pages.blocks(PAGE, "python", section="Dead letters")
+    names = {"duckdb": pytest.importorskip("duckdb", reason="pip install -e '.[dev]'")}
+    with (
+        wp.blocking.connect("memory://") as store,
+        wp.blocking.streaming.Standalone(store) as service,
+        service.connect() as client,
+    ):
+        channel = client.create_channel("payments")
+        with channel.producer() as producer:
+            producer.send(b"job")
+        with channel.subscribe("w", shared=True, dead_letters="payments.failed") as jobs:
+            jobs.reject(jobs.take(1), reason="no such account")
+        assert next(iter(client.open_channel("payments.failed").consume("earliest")))
+        names["client"] = client
+        exec(query, names)
+    assert names["reasons"] == [("no such account", 1)]
 
 
 async def test_batches(tmp_path, capsys):
