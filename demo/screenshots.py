@@ -38,6 +38,7 @@ from woodpecker.testing.servers.process import Host
 DOCS = Path(__file__).parents[1] / "docs"
 QUIET = ("--disable-gpu", "--disable-background-networking", "--disable-component-update")
 STEP_S = 0.1
+GRAPH_S = 70  # The overview's graphs are at least a minute wide.
 STATES = ("placed", "paid", "packed", "shipped")
 USER = "ann"
 # The address of each page, and a text that it shows once it has loaded.
@@ -172,8 +173,15 @@ async def use_kafka(address: str, key: str, tls: Certificates) -> None:
         await asyncio.sleep(0.5)
 
 
+async def load(page: Page, address: str, path: str) -> None:
+    """Open a page, and wait until all its requests have been answered."""
+    await page.goto(f"http://{address}/#/{path}")
+    # Only the fragment has changed, so the previous page may still be showing.
+    await page.reload(wait_until="networkidle", timeout=60_000)
+
+
 async def visit(page: Page, address: str, key: str, directory: Path) -> None:
-    """Log in and open every page and dialog. Leave the overview open."""
+    """Log in and open every page and dialog."""
 
     async def save(name: str, text: str) -> None:
         await expect(page.locator("main")).to_contain_text(text, timeout=60_000)
@@ -188,7 +196,7 @@ async def visit(page: Page, address: str, key: str, directory: Path) -> None:
     await page.get_by_label("Key").fill(key.rpartition(":")[2])
     await page.keyboard.press("Enter")
     await expect(page.locator("h1")).to_have_text("Overview", timeout=60_000)
-    await page.goto(f"http://{address}/#/channels/orders")
+    await load(page, address, "channels/orders")
     await page.get_by_label("Payload contains").fill('"order": 7,')
     await page.keyboard.press("Enter")
     await save("search", "Reached the end of all 12 partitions")
@@ -197,18 +205,21 @@ async def visit(page: Page, address: str, key: str, directory: Path) -> None:
     await page.get_by_role("button", name="Send", exact=True).click()
     await save("send", "Sent to partition")
     for path, text in PAGES.items():
-        await page.goto(f"http://{address}/#/{path}")
+        await load(page, address, path)
         await save(path.replace("/", "-") or "overview", text)
 
 
 async def take_for_readme(page: Page, address: str) -> None:
-    """Save the overview, which is open, and the live tail."""
+    """Save the overview and the live tail."""
     await page.set_viewport_size({"width": 1320, "height": 680})
-    await asyncio.sleep(1)
+    await load(page, address, "")
+    await expect(page.locator(".charts canvas")).to_have_count(4, timeout=60_000)
     await page.screenshot(path=DOCS / "console-overview.png")
-    await page.goto(f"http://{address}/#/channels/orders")
+    await load(page, address, "channels/orders")
     await page.get_by_role("button", name="Live").click()
-    await expect(page.locator(".messages")).to_be_visible(timeout=60_000)
+    await expect(page.locator(".live")).to_contain_text("messages received", timeout=60_000)
+    await expect(page.locator(".messages li")).to_have_count(100, timeout=60_000)
+    # The rate on the page is an average over three seconds.
     await asyncio.sleep(4)
     await page.screenshot(path=DOCS / "console-channel.png")
 
@@ -226,11 +237,13 @@ async def look(browser_path: str, directory: Path, pictures: Path) -> None:
         orders = await fill(client)
         jobs = (write(orders, 200), subscribe(orders, "mail"), use_kafka(first.kafka, key, tls))
         work = [tasks.create_task(job) for job in jobs]
+        graphs_filled = tasks.create_task(asyncio.sleep(GRAPH_S))
         browser = await playwright.chromium.launch(executable_path=browser_path, args=list(QUIET))
         page = await browser.new_page(viewport={"width": 1400, "height": 800})
         errors: list[str] = []
         page.on("pageerror", lambda error: errors.append(str(error)))
         await visit(page, first.http, key, pictures)
+        await graphs_filled
         await take_for_readme(page, first.http)
         await browser.close()
         for task in work:

@@ -154,7 +154,7 @@ async def test_a_broken_stream_resumes_without_a_gap_or_a_repeat():
     async with a_topic() as (_, client, channel, _):
         for _ in range(40):
             await client.produce("t", batch(bytes(200_000), bytes(200_000)))
-        lane, offsets = channel._lanes.consume(channel.pchannel), []
+        lane, offsets = channel._lanes.consume(channel.pchannel, has_end=True), []
         async for found in channel.to_arrow():
             offsets += found["offset"].to_pylist()
             if lane._task is not None:

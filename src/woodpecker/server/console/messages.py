@@ -85,15 +85,24 @@ def place_text(position: Position) -> str:
 
 
 async def read_partition(
-    backend: Backend, part: Channel, asked: Reading, *, number: int | None = None, limit: int = 0
+    backend: Backend,
+    part: Channel,
+    asked: Reading,
+    *,
+    number: int | None = None,
+    limit: int = 0,
+    window: int = FIRST_WINDOW,
 ) -> answers.Messages:
-    """Read one partition. ``number`` and ``limit`` replace those of the request."""
+    """Read one partition. ``number`` and ``limit`` replace those of the request.
+
+    The search for the newest messages begins in the last ``window`` seqs of the log.
+    """
     partition = asked.partition if number is None else number
     asked = replace(asked, partition=partition, limit=limit or asked.limit)
     until_ms = backend.runtime.monotonic_ms() + LOOK_FOR_MS
     if asked.start:
         return await _forward(backend, part, asked, until_ms)
-    return await _newest(backend, part, asked, until_ms)
+    return await _newest(backend, part, asked, until_ms, min(window, FIRST_WINDOW))
 
 
 async def _forward(
@@ -133,13 +142,12 @@ async def _forward(
 
 
 async def _newest(
-    backend: Backend, channel: Channel, asked: Reading, until_ms: float
+    backend: Backend, channel: Channel, asked: Reading, until_ms: float, window: int
 ) -> answers.Messages:
     """Read ever larger ranges before the end, until one has enough messages."""
     end = await channel.read_point(stable=True)
     if asked.before:
         end = min(end, _position(asked.before))
-    window = FIRST_WINDOW
     while True:
         start = max(0, end.seq - window)
         try:

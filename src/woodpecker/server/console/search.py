@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -33,6 +34,8 @@ SMALL_BYTES = 256 << 10
 # A request stops waiting for a slow or unreachable partition after this long.
 WAIT_S = 8.0
 NEWEST_S = 4.0
+# The first read for the newest messages covers this many times what evenly written partitions need.
+WINDOW_FACTOR = 4
 
 _RESUME = re.compile(
     r"(\d{1,9})/(\d{1,19}(?:\.\d{1,9})?)?/(earliest|latest|tick:\d{1,19})", re.ASCII
@@ -75,12 +78,16 @@ async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) ->
     each = ceil(asked.limit / channel.partitions)
     share_bytes = KEPT_BYTES // (each * channel.partitions)
     asked = replace(asked, payload_bytes=min(asked.payload_bytes, share_bytes))
+    numbers = range(channel.partitions)
+    in_log = Counter(channel.partition(number).pchannel for number in numbers)
 
     async def read(number: int) -> answers.Messages:
         part = channel.partition(number)
-        return await messages.read_partition(backend, part, asked, number=number, limit=each)
+        window = WINDOW_FACTOR * each * in_log[part.pchannel]
+        return await messages.read_partition(
+            backend, part, asked, number=number, limit=each, window=window
+        )
 
-    numbers = range(channel.partitions)
     pages = await gather_some(backend.runtime, read, numbers, NEWEST_S)
     found = [message for page in pages.values() for message in page.messages]
     # An empty page that points to older messages ran out of time before it found any.

@@ -184,7 +184,8 @@ class Channel(ChannelAdmin):
                 self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
             )
         asked = self._asked(start, end, where, ticks=ticks)
-        return Consumption(self._lanes.consume(self.pchannel), asked, credit_bytes)
+        lane = self._lanes.consume(self.pchannel, has_end=end is not None)
+        return Consumption(lane, asked, credit_bytes)
 
     def consume_batches(
         self,
@@ -202,7 +203,8 @@ class Channel(ChannelAdmin):
         if self._parts:
             return self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
         asked = self._asked(start, end, where, ticks=False)
-        return BatchConsumption(self._lanes.consume(self.pchannel), asked, credit_bytes)
+        lane = self._lanes.consume(self.pchannel, has_end=end is not None)
+        return BatchConsumption(lane, asked, credit_bytes)
 
     def to_arrow(
         self,
@@ -238,7 +240,7 @@ class Channel(ChannelAdmin):
         parts = [
             arrow_source.Part(
                 number=part.partition_number,
-                lane=partial(self._lanes.consume, part.pchannel),
+                lane=partial(self._lanes.consume, part.pchannel, has_end=True),
                 asked=replace(self._asked(start, end, where, ticks=False), vcid=part.vcid),
                 stable_point=partial(part.read_point, stable=True),
             )

@@ -37,7 +37,7 @@ from woodpecker.streaming.ports import Stream
 
 
 class ConsumeLane:
-    """Receives for all of this client's consumers of one pchannel, on one shared stream.
+    """Receives for any number of this client's consumers of one pchannel, on one stream.
 
     Each consumer knows its next position. After a broken stream, a ``Moved`` frame or a newer
     leader in the map, it subscribes again at that position, so there is no gap and no repeat. The

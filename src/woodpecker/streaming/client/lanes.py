@@ -16,7 +16,7 @@ class Lanes:
         self.is_closed = False
         self._env = env
         self._produce: dict[str, ProduceLane] = {}
-        self._consume: dict[str, ConsumeLane] = {}
+        self._consume: dict[tuple[str, bool], ConsumeLane] = {}
         self._work: dict[str, WorkLane] = {}
 
     def produce(self, pchannel: str) -> ProduceLane:
@@ -26,12 +26,17 @@ class Lanes:
             self._produce[pchannel] = ProduceLane(self._env, pchannel)
         return self._produce[pchannel]
 
-    def consume(self, pchannel: str) -> ConsumeLane:
-        """Where consumers of a pchannel receive. Raises: Closed."""
+    def consume(self, pchannel: str, *, has_end: bool = False) -> ConsumeLane:
+        """Where consumers of a pchannel receive. Raises: Closed.
+
+        Reads that have an end get a stream of their own. They fill it with stored messages, behind
+        which the new messages of other consumers would have to wait.
+        """
         self._check()
-        if pchannel not in self._consume:
-            self._consume[pchannel] = ConsumeLane(self._env, pchannel)
-        return self._consume[pchannel]
+        key = pchannel, has_end
+        if key not in self._consume:
+            self._consume[key] = ConsumeLane(self._env, pchannel)
+        return self._consume[key]
 
     def work(self, pchannel: str) -> WorkLane:
         """Where the workers of a pchannel's shared subscriptions receive. Raises: Closed."""

@@ -234,7 +234,7 @@ async def test_a_slow_reader_does_not_slow_another() -> None:
         for number in range(200):
             service.put(b"%d" % number + bytes(300))
         channel = await client.open_channel("orders")
-        slow = channel.consume(credit_bytes=16 << 10)
+        slow = channel.consume(end="tail", credit_bytes=16 << 10)
         await anext(slow)
         assert len(await _read(client, end="tail")) == 200
         assert len(service.streams) == 1
