@@ -113,7 +113,9 @@ async def heartbeat(
     try:
         return await _heartbeat(context, request)
     except Rejected as rejected:
-        context.warn_of(f"group {request.group_id[:300]!r}", rejected.reason, rejected.message)
+        context.warn_of(
+            f"share group {request.group_id[:300]!r}", rejected.reason, rejected.message
+        )
         return ShareHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
     except Refused as refused:
         error = group_error_of(refused)
