@@ -1,12 +1,12 @@
-# make demo | test | check | clean     Needs python3 >= 3.11 with venv, and pip's package index.
-# Another interpreter: make test PYTHON=/path/to/python3.12  (make clean first).
+# Run `make` to list the targets. They need Python 3.11 or newer with venv, and access to PyPI.
+# To use another interpreter, run `make clean` and then `make test PYTHON=/path/to/python3.12`.
 
 PYTHON ?= python3
-# A .venv that make did not make belongs to somebody: it is left alone.
+# If you have a .venv of your own, make leaves it alone and uses .venv-make.
 VENV := $(if $(wildcard .venv/.made),.venv,$(if $(wildcard .venv),.venv-make,.venv))
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
-# More workers than cores, because tests wait for disks, and integration tests for servers.
+# Use more workers than cores, because tests spend time waiting for disks and servers.
 CORES := $(shell getconf _NPROCESSORS_ONLN)
 JOBS ?= $(shell expr $(CORES) + 1)
 WAITING_JOBS ?= $(shell expr $(JOBS) + 2)
@@ -31,23 +31,23 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 help:
 	@echo 'make demo       write a real data set, kill the writer, take over, verify every byte'
-	@echo 'make demo-channels  the same data set through a channel of `woodpecker up`, which is killed twice'
-	@echo 'make test       the fast tests, which need nothing but pip (ARGS="-k name" goes to pytest)'
-	@echo 'make test-integration  tests with processes, real servers, the clients of Kafka and a browser'
-	@echo 'make test-deep  models, mutants, simulator seeds and the long variants of fast tests'
-	@echo 'make kill-short kills, pauses and outages on real processes and servers'
-	@echo 'make test-slow  the tests that are too long for CI'
-	@echo 'make test-all   all five tiers, and make sim'
-	@echo 'make test-newest  the fast tests with the newest dependencies and without uvloop'
-	@echo 'make kill       kills, pauses and outages for hours (KILLS=500)'
-	@echo 'make servers    get the servers that tests start (micromamba, npm; Go comes along)'
-	@echo 'make sim        simulated worlds full of faults, a fixed set of seeds (SEEDS=400 FIRST=0)'
-	@echo 'make bench-guard has anything become much slower? Ratios beside .ci/bench-baseline.json'
-	@echo 'make check      ruff, formatting, mypy, import rules, tests of the documents'
-	@echo 'make proto      make the messages of woodpecker.streaming.v1 anew after a change of their .proto files'
-	@echo 'make openapi    write docs/openapi.json anew after a change of /api/v1'
+	@echo 'make demo-channels  send the same data set through a channel, and kill the server twice'
+	@echo 'make test       run the fast tests, which need nothing but pip (ARGS="-k name" goes to pytest)'
+	@echo 'make test-integration  run the tests with processes, real servers, Kafka clients and a browser'
+	@echo 'make test-deep  run the model checks, the simulator tests and the long variants of fast tests'
+	@echo 'make kill-short run the tests that kill, pause and disconnect real processes'
+	@echo 'make test-slow  run the tests that take too long for CI'
+	@echo 'make test-all   run all five tiers of tests, and make sim'
+	@echo 'make test-newest  run the fast tests with the newest dependencies and without uvloop'
+	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
+	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
+	@echo 'make sim        run the fault simulator on a fixed range of seeds (SEEDS=400 FIRST=0)'
+	@echo 'make bench-guard fail if a benchmark is much slower than in .ci/bench-baseline.json'
+	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
+	@echo 'make proto      regenerate the Python code after a change of a .proto file'
+	@echo 'make openapi    regenerate docs/openapi.json after a change of /api/v1'
 	@echo 'make reference  regenerate docs/reference.md after a change of a public signature or docstring'
-	@echo 'make screenshots  take the pictures of the console in README.md anew (Chromium, two minutes)'
+	@echo 'make screenshots  retake the console screenshots in README.md (needs Chromium, takes two minutes)'
 	@echo 'make clean      remove $(VENV) and caches'
 
 demo: $(DEMO)
@@ -57,7 +57,7 @@ demo-channels: $(DEMO)
 	@$(PIP) install --quiet $(PINS) -e '.[grpc]' $(OR_SAY_PIP)
 	@$(BIN)/python demo/channels.py
 
-# If not even its timeout ends a test, print its stack and end the run after this many seconds.
+# If a test hangs despite its timeout, print its stack and end the run. Each target appends the seconds.
 HUNG = --max-worker-restart=0 -o faulthandler_exit_on_timeout=true -o faulthandler_timeout=
 PYTEST = $(BIN)/python -m pytest --durations=10
 
@@ -79,7 +79,7 @@ test-slow: $(DEV)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 
-# The environment is made afresh, so that it gets today's newest versions.
+# Recreate the environment each time, so that it gets the newest versions.
 test-newest:
 	@rm -rf .cache/newest
 	@$(MAKE) --no-print-directory test VENV=.cache/newest PINS=
@@ -118,7 +118,7 @@ kill: $(DEV)
 	@$(FAULTS) exit --store file
 	@$(FAULTS) exit --store object
 	@$(FAULTS) exit --store quorum
-	@$(FAULTS) partition --minutes 10 || test $$? = 3  # 3: not possible here, and it said why
+	@$(FAULTS) partition --minutes 10 || test $$? = 3  # exit code 3: this machine cannot run the test
 
 bench-guard: $(DEV)
 	@$(BIN)/python -m woodpecker bench guard --baseline .ci/bench-baseline.json
@@ -132,7 +132,7 @@ lint: $(DEV)
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports --no-logo --cache-dir .cache/import-linter
 
-# An older compiler on purpose: what it makes runs with every protobuf that the extra `grpc` allows.
+# `make proto` pins an older compiler, whose output works with every protobuf that the `grpc` extra allows.
 PROTO := src/woodpecker/streaming/proto
 PROTOC := .cache/protoc
 

@@ -83,7 +83,7 @@ class ArrowStream:
         """Read the range from its start, one partition after the other, up to ``limit`` rows.
 
         Raises:
-            InvalidRequest: A payload does not fit the schema. The message names its position.
+            InvalidRequest: A payload does not fit the schema. The error names its position.
         """
         await self.open()
         assert self._converter is not None

@@ -475,7 +475,7 @@ class Transaction(Shown):
 
     @property
     def position(self) -> Position | None:
-        """The position of the first message after the commit, or None."""
+        """The position of the transaction's first message once it has committed, or None."""
         return self._inner.position
 
     send = mirror(transaction_module.Transaction.send)

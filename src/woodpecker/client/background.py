@@ -47,7 +47,8 @@ class WorkReport:
         logs: The number of logs that it worked on.
         sealed: The number of segments that it sealed.
         dropped: The number of trimmed segments that it removed from their logs.
-        paged: The number of pages that it wrote, to which manifests move their older segments.
+        paged: The number of pages that it wrote. A page holds an older part of a log's list of
+            segments.
         deleted: The number of objects and files that it deleted.
         errors: The error of each log on which the work failed, by the log's name.
     """

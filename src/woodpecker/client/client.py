@@ -137,7 +137,7 @@ class Client:
             name: The name of the log.
             force: Do not fence the last writer first. Use this if its host is gone. If that writer
                 is still running, a few of its appends may be acknowledged but never be readable.
-                This also allows deleting a log in which a service keeps its data.
+                ``force`` also allows deleting a log in which a service keeps its data.
         Raises:
             NotFound: There is no such log.
             InvalidRequest: A service keeps its data in the log.

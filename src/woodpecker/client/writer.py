@@ -335,8 +335,8 @@ class LogWriter(WriterControl):
     def reserve(self, size_bytes: int) -> int:
         """Check that ``submit`` would accept ``size_bytes`` now, and return the seq it would get.
 
-        Otherwise this raises ``Overloaded``, ``NotWritten``, ``Closed`` or the error that ended the
-        writer.
+        If ``submit`` would refuse the entry, this raises ``Overloaded``, ``NotWritten``, ``Closed``
+        or the error that ended the writer.
         """
         if self._committer.shut is not None:
             raise copy(self._committer.shut)

@@ -117,8 +117,8 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        If you cancelled an entry's future, that entry may have been refused without notice. The
-        result then describes the entry that was given its seq afterwards.
+        If you cancelled an entry's future, you are not told if that entry is refused. Its seq then
+        goes to the next entry, and the result for that seq describes that next entry.
 
         Returns:
             A result for each of those seqs. It is the seq itself if the entry is in the log, and a

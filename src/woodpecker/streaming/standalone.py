@@ -36,7 +36,8 @@ class Standalone:
                 channel = await client.create_channel("orders", exist_ok=True)
 
     Only one process at a time runs the service of a store, and the next one continues where it
-    stopped. A cluster can later take over the store, and so can a ``Standalone`` after a cluster.
+    stopped. A cluster can later take over the store, and a ``Standalone`` can take over from a
+    cluster.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:

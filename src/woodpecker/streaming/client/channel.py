@@ -79,7 +79,7 @@ class Channel(ChannelAdmin):
 
     @property
     def pchannel(self) -> str:
-        """The name of the log that holds it. Channels in one log share a leader and a clock."""
+        """The name of the channel's log. Channels in one log share a leader and a clock."""
         return self._info.pchannel
 
     @property
@@ -308,19 +308,19 @@ class Channel(ChannelAdmin):
         consumer, and a new consumer fences the old one. A shared subscription divides its messages
         among any number of workers.
 
-        The options from ``ack_wait_s`` on need ``shared=True``. If you leave one out, the
-        subscription keeps its stored value.
+        ``ack_wait_s`` and the arguments after it need ``shared=True``. If you leave one out, an
+        existing subscription keeps its stored value, and a new one gets the default.
 
         Args:
             cursor: The name of the subscription within the channel.
             shared: Return a ``SharedSubscription`` instead of a ``Subscription``.
             start: Where a new subscription starts, as in ``consume``.
             where: A filter. It is stored with the subscription and cannot change.
-            ack_wait_s: How long a worker has to finish a message. A new subscription has 30.
-            max_deliveries: A message that fails this many times becomes a dead letter. A new
-                subscription has 0, which means no limit.
-            dead_letters: The channel for dead letters, which is created if it is missing. A new
-                subscription has ``""``, which drops them.
+            ack_wait_s: How long a worker has to finish a message. The default is 30.
+            max_deliveries: A message that fails this many times becomes a dead letter. The
+                default is 0, which means no limit.
+            dead_letters: The channel for dead letters, which is created if it is missing. The
+                default is ``""``, which drops them.
             ordered: With ``"key"``, the messages of each key are delivered one after another. This
                 cannot change.
             prefetch: How many messages this worker fetches ahead. None adapts to its speed.
@@ -359,8 +359,8 @@ class Channel(ChannelAdmin):
         It covers all messages, from any producer, that were acknowledged before this call.
 
         Args:
-            stable: Return how far you can read without waiting for an open Kafka transaction
-                instead.
+            stable: If a Kafka transaction is open, return the position at which consumers wait for
+                it. This corresponds to Kafka's last stable offset.
         Raises:
             InvalidRequest: The channel has several partitions.
             NotFound: The channel was deleted.

@@ -233,7 +233,8 @@ class Producer:
 
         Raises:
             Overloaded: The queue is full. Await ``ready()`` and submit the message again.
-            InvalidRequest: The message is invalid, or larger than 4 MiB. Use ``send`` for those.
+            InvalidRequest: The message is invalid or larger than 4 MiB. Use ``send`` for a larger
+                message.
         """
         message = self.message(payload, key, properties, type)
         session = self.session

@@ -21,7 +21,7 @@ class QueueState:
         delayed: The number of messages that wait for the delay of a ``nack``.
         dead: The number of messages that were ever sent to the dead-letter channel or dropped.
         rejected: The number of dead letters that are not yet in their channel.
-        trouble: The reason why they cannot be sent there, or an empty string.
+        trouble: The reason why dead letters cannot be sent to their channel, or an empty string.
         workers: The number of connected workers. For several partitions, it is the highest number.
         is_at_limit: Whether so many messages are unfinished that no new ones are delivered.
         ack_wait_s, max_deliveries, dead_letters, ordered: The settings that ``Channel.subscribe``

@@ -38,7 +38,7 @@ class Transaction:
     ``Overloaded`` if none of them ends within the client's ``timeout_s``.
 
     Attributes:
-        position: The position of the first message after the commit. It is None before the commit,
+        position: The position of the transaction's first message. It is None before the commit,
             and for an empty transaction.
     """
 
