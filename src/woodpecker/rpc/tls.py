@@ -7,13 +7,14 @@ import logging
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, openssl_file
-from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.runtime.runtime import SystemRuntime
 
 LOOK_S = 3.0
@@ -22,6 +23,8 @@ NEEDS_CERTIFICATE = (
     "secret is enough only if the members run with --client-certificates off"
 )
 _WRONG_KEY = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
+# OpenSSL's codes for a host name and for an IP address that a certificate does not list.
+_MISMATCHES = {62: "DNS", 64: "IP"}
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -109,6 +112,37 @@ def state_of(access: Access) -> tuple[object, ...]:
             state = None  # it is being replaced
         found.append(state and (state.st_ino, state.st_mtime_ns, state.st_size))
     return tuple(found)
+
+
+def warn_if_unlisted(access: Access, address: str) -> None:
+    """Log a warning if a server's certificate does not list the host of its advertised address.
+
+    A handshake in memory decides, so that wildcards and names match as they do for a real client.
+    """
+    if access.tls_cert is None:
+        return
+    host, _ = parse_address(address, "--advertise")
+    try:
+        # Trust the certificate itself, because only its names are in question.
+        trusting = _filled(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), Access(tls_ca=access.tls_cert))
+        trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        serving = _filled(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), replace(access, tls_ca=None))
+        forth, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = trusting.wrap_bio(back, forth, server_hostname=host)
+        server = serving.wrap_bio(forth, back, server_side=True)
+        for side in (client, server, client):
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLCertVerificationError as error:
+        if kind := _MISMATCHES.get(error.verify_code):
+            _log.warning(
+                "the TLS certificate %s does not list %s, so other members and clients cannot connect to %s: "
+                "replace it with one that has %s:%s in its subjectAltName, or advertise an address that it lists",
+                access.tls_cert, host, address, kind, host,
+            )  # fmt: skip
+    except (InvalidRequest, OSError, ValueError) as error:
+        # This check only gives advice, so it must not keep a server from starting.
+        _log.debug("the certificate cannot be checked against %s: %s", address, error)
 
 
 async def why_refused(host: str, port: int, access: Access) -> str:

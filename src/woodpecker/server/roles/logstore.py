@@ -35,6 +35,7 @@ from woodpecker.rpc.credentials import ANY_HOST, SCHEME, Access, make_access, pa
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp import bind
 from woodpecker.rpc.tcp_server import TcpServer
+from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.process import Process, ProcessBase
@@ -196,6 +197,7 @@ class LogStoreRole:
         self._server = server = await self._bind(node, process)
         parts.push_async_callback(server.close)
         address = settings.advertise or server.address
+        warn_if_unlisted(settings.access, address)
         parts.push_async_callback(session.stop)
         await process.patiently(
             lambda: session.register(

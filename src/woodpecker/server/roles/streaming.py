@@ -19,6 +19,7 @@ from woodpecker.host.memory import WINDOWS, available_bytes
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring
+from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server import process
@@ -115,6 +116,9 @@ class StreamingRole:
         parts.push_async_callback(listening.close)
         store = await process.store()
         address = self._address = settings.advertise or listening.address
+        # A single server has no peers, and its clients may know it by another name.
+        if settings.stream is not None:
+            warn_if_unlisted(settings.access, address)
         keyring = self._keyring = await keyring_of(process, settings.access)
         self._metadata = store.environment.catalog.store
         dialer = self._far = self._dialer(address)
