@@ -85,7 +85,9 @@ async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) 
     victim = cluster.members[0]
     await victim.kill()
     await sender.more(100)
-    assert "unreachable: start it again" in await cluster.shell("status")
+    told = await cluster.shell("status")
+    assert told.startswith("2 of 3 members up, mode quorum")
+    assert "unreachable: start it again" in told
     await victim.start()  # at once, under its own name: nobody listened at its address
     await sender.more(100)
     assert len(await cluster.nodes()) == 6

@@ -234,7 +234,10 @@ def _lines(found: dict[str, Any]) -> list[str]:
         return ["No service runs on this store: start one with `woodpecker up`."]
     names = {member_of(each["name"]) for each in members}
     count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
-    if len(members) > len(names):
+    up = {member_of(each["name"]) for each in members if each["answers"]}
+    if up != names:
+        count = f"{len(up)} of {count} up"
+    elif len(members) > len(names):
         count += f" with {len(members)} workers"
     modes = " and ".join(found["modes"])
     lines = [

@@ -149,7 +149,7 @@ def _of_journal(record: NodeRecord) -> Iterator[Need]:
     if not record.is_up:
         yield Need(
             level=PROBLEM,
-            text=f"Journal {record.node} is stopped. Another failure may block writes.",
+            text=f"Journal {record.node} is stopped. In mode quorum, another failure may block writes.",
             command=f"woodpecker node show {record.node} --role logstore",
         )
     elif record.load.pressure:
