@@ -95,7 +95,8 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
         archive.extractall(tmp_path)
     settings = replace(standalone.SETTINGS, archive_interval_ms=20, archive_min_age_ms=0)
     monkeypatch.setattr(standalone, "SETTINGS", settings)
-    monkeypatch.setattr(console, "LOOK_FOR_MS", 60_000)
+    monkeypatch.setattr(console, "SEARCH_MS", 60_000)
+    monkeypatch.setattr("woodpecker.server.console.messages.LOOK_FOR_MS", 60_000)
     monkeypatch.setattr(leader_module, "LOOK_AT_LEVEL_MS", 10)
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()
