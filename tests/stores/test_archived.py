@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from tests.stores.offsets.contents import ports_of
 
@@ -61,7 +62,9 @@ async def in_the_console(ports, topic, index):
         runtime=ports.streaming._env.runtime, service=lambda: nullcontext(ports.streaming)
     )
     pages = [Reading(name=topic, partition=index, limit=5, start=one) for one in ("", "earliest")]
-    return [(await console.read_messages(backend, page)).messages for page in pages]
+    found = [(await console.read_messages(backend, page)).messages for page in pages]
+    # A message from before feature level 2 shows its offset only once it is in the archive.
+    return [[msgspec.structs.replace(one, offset=None) for one in page] for page in found]
 
 
 async def everything(ports, topics):
