@@ -32,7 +32,8 @@ def test_the_arguments_for_a_cluster():
 
 def test_the_reasons_of_dead_letters():
     (query,) = pages.blocks(PAGE, "python", section="Dead letters")
-    names = {"duckdb": pytest.importorskip("duckdb", reason="pip install -e '.[dev]'")}
+    pytest.importorskip("duckdb", reason="pip install -e '.[dev]'")
+    exec(query, names := {"wp": wp})
     with (
         wp.blocking.connect("memory://") as store,
         wp.blocking.streaming.Standalone(store) as service,
@@ -44,9 +45,7 @@ def test_the_reasons_of_dead_letters():
         with channel.subscribe("w", shared=True, dead_letters="payments.failed") as jobs:
             jobs.reject(jobs.take(1), reason="no such account")
         assert next(iter(client.open_channel("payments.failed").consume("earliest")))
-        names["client"] = client
-        exec(query, names)
-    assert names["reasons"] == [("no such account", 1)]
+        assert names["count_reasons"](client) == {"no such account": 1}
 
 
 async def test_batches(tmp_path, capsys):

@@ -16,7 +16,7 @@ from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.unit.cli.kit import Cli
 
 from woodpecker.app.streaming import connect
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.process import Host, free_port
 
@@ -131,11 +131,14 @@ async def test_what_does_not_belong_ends_and_the_cluster_does_not_notice(cluster
 
 
 async def refusal_of_a_stranger(address: str) -> str:
-    """Once it counts everywhere."""
+    """Returns the error that a client without the secret gets, once every member demands it."""
     while True:
         try:
             async with connect([address]) as stranger:
                 await stranger.open_channel("orders")
+        except NotFound:
+            # The demand arrived after this request was admitted, and hid the channel from it.
+            continue
         except WoodpeckerError as error:
             return str(error)
 
