@@ -79,6 +79,7 @@ class SegmentChain:
         self.current: SegmentWriter | None = None
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll
         self._owner_read: asyncio.Task[bool] | None = None
+        self._is_closed = False
         # called when the open segment asks for a roll
         self.on_roll: Callable[[], None] | None = None
 
@@ -386,6 +387,7 @@ class SegmentChain:
             if self._open is not None:
                 at, self._open, self.current = self._open, None, None
                 await at.writer.abandon()
+            self._is_closed = True
             await cancel_and_wait(self._owner_read)
 
     async def _finish(self, at: _Open) -> End | None:
@@ -458,11 +460,19 @@ class SegmentChain:
         under_way = self._owner_read
         if under_way is not None and not under_way.done():
             await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
-        if self._owner_read is under_way:
-            self._owner_read = self._env.runtime.spawn(self._owns(), "still_owner")
-            self._owner_read.add_done_callback(mark_error_seen)
-        assert self._owner_read is not None
-        return await asyncio.shield(self._owner_read)
+        if not self._is_closed:
+            if self._owner_read is under_way:
+                self._owner_read = self._env.runtime.spawn(self._owns(), "still_owner")
+                self._owner_read.add_done_callback(mark_error_seen)
+            assert self._owner_read is not None
+            try:
+                return await asyncio.shield(self._owner_read)
+            except asyncio.CancelledError:
+                caller = asyncio.current_task()
+                if not self._is_closed or (caller is not None and caller.cancelling()):
+                    raise
+        # Closing cancels the shared read, and nothing would cancel one that starts afterwards.
+        return await self._owns()
 
     async def _owns(self) -> bool:
         owner = self.owner

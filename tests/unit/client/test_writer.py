@@ -535,6 +535,33 @@ async def test_nobody_is_shouted_at_when_a_question_fails_that_was_given_up():
 
 
 @on_virtual_time
+async def test_an_ownership_check_is_answered_although_the_writer_closes_meanwhile():
+    async with a_world() as world:
+        writer = await world.writer()
+        faults = world.site().on_metadata
+        faults.script("read", Fault.HELD)
+        checks = [asyncio.create_task(writer.still_owner()) for _ in range(2)]
+        await asyncio.sleep(1)
+        await writer.close()
+        faults.gate.set()
+        assert await asyncio.gather(*checks) == [True, True]
+
+
+@on_virtual_time
+async def test_a_cancelled_ownership_check_of_a_closed_writer_leaves_no_task():
+    """Simulator, seed 1033 of kind queue."""
+    async with a_world() as world:
+        writer = await world.writer()
+        await writer.close()
+        await asyncio.sleep(1)
+        before = asyncio.all_tasks()
+        world.site().on_metadata.script("read", Fault.HELD)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(writer.still_owner(), 1)
+        assert asyncio.all_tasks() <= before
+
+
+@on_virtual_time
 async def test_end_is_durable_and_idempotent():
     async with a_world() as world:
         async with await world.writer() as writer:
