@@ -53,7 +53,9 @@ class ArrowStream:
         return self.open().__await__()
 
     async def open(self) -> Self:
-        """Fix the end of the range and the schema, if necessary. Awaiting the stream does the same.
+        """Determine the end of the range and the schema, unless that has already been done.
+
+        Awaiting the stream does the same.
 
         Raises:
             InvalidRequest: JSON cannot be parsed with the given schema.

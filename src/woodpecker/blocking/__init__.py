@@ -21,8 +21,8 @@ subscription stays usable.
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
 that future, including ``Overloaded``. Do not change a mutable payload until the future is done.
 
-``to_arrow`` fixes the range and the schema at once. Any Arrow consumer can read the result, in any
-thread.
+``to_arrow`` determines the range and the schema before it returns. Any Arrow consumer can read the
+result, in any thread.
 """
 
 from __future__ import annotations

@@ -95,8 +95,9 @@ class LogObjects:
     async def read(self, name: str, *, start: int, length: int, storage: int = 0) -> Buffer:
         """Return up to ``length`` bytes of an object, beginning at ``start``.
 
-        After the first call, this takes one request if the object is in ``storage``. Otherwise all
-        storages are searched, because a restore moves every object into the first one.
+        The first call looks up the log's storages and searches them. Later calls take one request
+        if the object is in ``storage``. If it is not there, they search all storages, because a
+        restore moves every object into storage 0.
 
         Raises:
             NotFound: The object does not exist.

@@ -34,9 +34,9 @@ class LogWriter(WriterControl):
     Any number of tasks of one event loop may share it, and entries get their seqs in the order of
     the calls. It is not thread-safe.
 
-    If an entry fails after it has been given a seq, the writer ends and you need a new one. An
-    entry that is refused earlier does not end the writer. That is the case for a size limit,
-    ``expect_seq``, a full queue and a full disk.
+    If an entry fails after it has been given a seq, the writer ends and you need a new one. The
+    writer stays usable if it refuses an entry before giving it a seq. That happens when the entry
+    is too large, ``expect_seq`` does not match, or the queue or the disk is full.
 
     Attributes:
         name: The name of the log.

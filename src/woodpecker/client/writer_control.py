@@ -117,13 +117,15 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        If you cancelled an entry's future, you are not told if that entry is refused. Its seq then
-        goes to the next entry, and the result for that seq describes that next entry.
+        Take care if you have cancelled an entry's future. That entry may have been refused without
+        your knowledge, and its seq given to the next entry. The result for that seq then describes
+        the next entry, not the cancelled one.
 
         Returns:
-            A result for each of those seqs. It is the seq itself if the entry is in the log, and a
-            ``NotWritten`` if it never will be. It is an ``OutcomeUnknown`` while the segment is
-            still open, so open a new writer and ask again.
+            A dict with a result for each seq whose outcome was unknown. The result is the seq
+            itself if the entry is in the log, and a ``NotWritten`` if it never will be. While the
+            segment is still open, the result is an ``OutcomeUnknown``. In that case, open a new
+            writer, and then call ``resolve`` on the old one again.
         Raises:
             Unavailable, NotFound: The outcome cannot be determined at the moment.
         """

@@ -51,8 +51,9 @@ class Channel(ChannelAdmin):
     Handles are cheap and do not need to be closed. If the channel is deleted, the handle's calls
     raise ``NotFound``, even if a new channel gets the same name.
 
-    A position or a seq belongs to one partition. A channel with several partitions refuses it with
-    ``InvalidRequest``, so call ``partition`` first. Times are valid in all partitions.
+    A position or a seq belongs to one partition. If you pass one to a handle that covers several
+    partitions, the call raises ``InvalidRequest``, so call ``partition`` first. Times are valid in
+    all partitions.
 
     Attributes:
         name: The name of the channel.
@@ -164,9 +165,9 @@ class Channel(ChannelAdmin):
         Nothing is requested from the service until you start to iterate.
 
         Args:
-            start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. A message's position
-                includes that message, and ``position.after()`` starts after it. A ``Tick``, or a
-                datetime with a time zone, selects the first message at or after that time.
+            start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
+                to start with that message, or ``position.after()`` to start after it. A ``Tick``,
+                or a datetime with a time zone, selects the first message at or after that time.
             end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"`` for the
                 end of the channel at the start of the read. With None, the iterator waits for new
                 messages forever.

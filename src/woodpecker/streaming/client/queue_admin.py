@@ -50,7 +50,7 @@ class QueueAdmin:
         ``subscribe`` describes the settings. The errors include those of ``describe_queue``.
 
         Raises:
-            OutcomeUnknown: Only some partitions may have changed. Repeat the call.
+            OutcomeUnknown: The change may have reached only some partitions. Repeat the call.
         """
         options = SharedOptions(
             ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters

@@ -22,7 +22,8 @@ class QueueState:
         dead: The number of messages that were ever sent to the dead-letter channel or dropped.
         rejected: The number of dead letters that are not yet in their channel.
         trouble: The reason why dead letters cannot be sent to their channel, or an empty string.
-        workers: The number of connected workers. For several partitions, it is the highest number.
+        workers: The number of connected workers. For several partitions, it is the count of the
+            partition that has the most.
         is_at_limit: Whether so many messages are unfinished that no new ones are delivered.
         ack_wait_s, max_deliveries, dead_letters, ordered: The settings that ``Channel.subscribe``
             describes.

@@ -104,8 +104,9 @@ class SharedSubscription:
         ``async with`` calls this method. A second call has no effect.
 
         Raises:
-            InvalidRequest: An option cannot change, the name belongs to an ordinary subscription, a
-                permission is missing, or the store is below feature level 4.
+            InvalidRequest: ``where`` or ``ordered`` differs from the stored value, the name belongs
+                to an ordinary subscription, a permission is missing, or the store is below feature
+                level 4.
             Overloaded: A quota allows no more consumers.
             Unavailable: No leader answered in time.
         """

@@ -71,8 +71,9 @@ class Transaction:
     ) -> None:
         """Add one message, and wait until it is stored. It gets its position at the commit.
 
-        If the call is cancelled, the message may still be part of the transaction, so let the
-        cancellation leave the block. The arguments and other errors are those of ``Producer.send``.
+        If the call is cancelled, the message may still be part of the transaction. Let the
+        cancellation propagate out of the ``async with`` block, which aborts the transaction. The
+        arguments and other errors are those of ``Producer.send``.
 
         Raises:
             Aborted: The transaction was aborted. Run all of it again.
