@@ -118,6 +118,10 @@ async def test_two_workers_share_the_work_and_a_kill_of_either_loses_nothing(up,
 @pytest.mark.slow
 async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
     sent = {}
+
+    async def needs_nothing():
+        return json.loads(await status(tmp_path, "--output", "json"))["needs"] == []
+
     for name, workers in (("a", 1), ("b", 2), ("c", 1)):
         service = up("--workers", str(workers))
         await service.start()
@@ -129,10 +133,11 @@ async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
             for each, expected in sent.items():
                 assert sorted(await payloads(await client.open_channel(each))) == expected
         if name != "a":
+            # The coordinator shows a removed worker until it has read the records again.
+            await until(needs_nothing)
             found = json.loads(await status(tmp_path, "--output", "json"))
             held = {member["name"]: member["pchannels"] for member in found["members"]}
             assert held == ({"standalone": 1, SECOND: 1} if workers == 2 else {"standalone": 2})
-            assert found["needs"] == []
         pids = [(await second(service))["pid"]] if workers == 2 else []
         assert await service.end(signal.SIGTERM) == 0
         assert not any(map(is_running, pids))
