@@ -45,7 +45,6 @@ _STATES = ("CA", "NY", "TX", "WA", "FL")
 async def run(target: Target, pairs: int, volume_bytes: int, say: Say) -> list[Row]:
     """Return, for a log and for Kafka's JSON, a row of speed and a row of memory."""
     plan = Plan(pairs=pairs, seconds=0)
-    directory = kafka.scratch_directory(target)
     say("a log into Arrow")
     async with target.connect(background=False) as client:
         log = await read.filled(target, client, ENTRY_BYTES, volume_bytes, name="bench-table")
@@ -56,7 +55,8 @@ async def run(target: Target, pairs: int, volume_bytes: int, say: Say) -> list[R
         where = ("log", client.environment.url, log.name)
         rows.append(await _memory("log", where, (count // 10, count), count * ENTRY_BYTES))
     say("JSON from Kafka batches into Arrow")
-    port = free_port()
+    # The store is created first, because it refuses a directory that is not empty.
+    directory, port = kafka.scratch_directory(target), free_port()
     async with (
         kafka.woodpecker_server(directory, native_port=port) as (address, _),
         streaming.connect(f"{HOST}:{port}") as service,
