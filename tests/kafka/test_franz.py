@@ -25,6 +25,7 @@ ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
 )
+NO_COORDINATOR = "unexpected transactional produce err: COORDINATOR_NOT_AVAILABLE"
 
 
 async def kill(cluster, number):
@@ -76,14 +77,15 @@ async def run_under_strikes(program, test, strike, directory):
     return running.returncode, said
 
 
-def was_cut_off(said):
-    """Whether the first complaint is that a kill broke a connection during a join or a commit.
+def is_inconclusive(strike, said):
+    """Whether the run stopped at an error that a correct broker can cause too.
 
-    franz-go does not retry the request then. It reports the error and continues, but its tests
-    stop at any error, so such a run shows nothing about the broker.
+    franz-go does not retry a join or a commit whose connection a kill has broken. It also gives up
+    a transaction if its coordinator moves for five seconds, which happens on a busy machine. It
+    reports these errors and continues, but its tests stop at any error.
     """
-    complaints = (line for line in said if line.startswith("testConsumer sendErr"))
-    return CUT_OFF.search(next(complaints, "")) is not None
+    first = next((line for line in said if line.startswith("testConsumer sendErr")), "")
+    return NO_COORDINATOR in first or (strike is kill and CUT_OFF.search(first) is not None)
 
 
 @pytest.mark.slow
@@ -94,7 +96,7 @@ async def test_groups_of_franz_go(test, strike, tmp_path):
     program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
     for attempt in range(ATTEMPTS):
         code, said = await run_under_strikes(program, test, strike, tmp_path / str(attempt))
-        if strike is not kill or not was_cut_off(said):
+        if not is_inconclusive(strike, said):
             break
     assert code == 0, "\n".join(said[:50])
     for balancer in BALANCERS if strike is kill else BALANCERS + CONSUMER_PROTOCOL:

@@ -73,8 +73,10 @@ async def test_kafkas_tools(ours):
     ]
     assert {"jobs-group Empty", "jobs-group Share share", "jobs-group jobs 0 3"} <= set(lines)
     assert {"b", "c", "jobs Successful"} <= set(lines)
-    assert "was successful" in lines[-2]
-    assert lines[-1].endswith("--list")
+    # The last listing also shows the groups of other tests on this server.
+    listing = max(at for at, line in enumerate(lines) if line.endswith("--list"))
+    assert "was successful" in lines[listing - 1]
+    assert "jobs-group" not in lines[listing:]
 
 
 async def test_librdkafka_and_commands_and_console(service, tmp_path):  # noqa: F811  the fixture
