@@ -104,6 +104,48 @@ async def test_what_dead_openers_left_behind_is_swept() -> None:
 
 
 @on_virtual_time
+async def test_a_leftover_newer_than_all_recorded_checkpoints_is_swept() -> None:
+    async with one_node(checkpoint_age_ms=1000) as (cluster, member):
+        producing = await produce(cluster, member)
+        for n in range(3):
+            await producing.put(b"%d" % n)
+            await asyncio.sleep(3)
+        await producing.put(b"last")
+        await cluster.log.objects.put(name_of(member.leader.sequencer.acked, "dead"), b"?")
+        new = await cluster.node("n2")
+        await cluster.assign(new)
+        await write_checkpoints(cluster, new)
+        assert await leftovers(cluster) == set()
+
+
+@on_virtual_time
+async def test_a_checkpoint_that_could_not_be_recorded_is_swept(monkeypatch) -> None:
+    async def unavailable(*_):
+        raise Unavailable("the store is unreachable")
+
+    async with one_node(checkpoint_age_ms=1000) as (cluster, member):
+        await write_checkpoints(cluster, member)
+        with monkeypatch.context() as patch:
+            patch.setattr(member.leader.context.records, "change", unavailable)
+            await write_checkpoints(cluster, member)
+        assert await leftovers(cluster)
+        await write_checkpoints(cluster, member)
+        assert await leftovers(cluster) == set()
+
+
+async def write_checkpoints(cluster: Cluster, member: Member) -> None:
+    producing = await produce(cluster, member)
+    for n in range(3):
+        await producing.put(b"%d" % n)
+        await asyncio.sleep(3)
+
+
+async def leftovers(cluster: Cluster) -> set[str]:
+    stored = {one.name for one in await cluster.log.objects.list("checkpoints/")}
+    return stored - {ref.object for ref in (await checkpoints(cluster)).refs}
+
+
+@on_virtual_time
 async def test_a_checkpoint_holds_nothing_that_is_not_acknowledged() -> None:
     async with one_node(checkpoint_age_ms=1000) as (cluster, member):
         producing = await produce(cluster, member)

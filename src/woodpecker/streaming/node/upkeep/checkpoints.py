@@ -147,11 +147,11 @@ async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
     Only objects below the oldest recorded checkpoint are deleted. A leader that is still writing
     one there cannot record it, because its seq is too low.
 
-    Returns: False if a hold still keeps them, so that this must be called again.
+    Returns: False if this must be called again, because of a hold or too few checkpoints.
     Raises: Unavailable and other errors of the store.
     """
     if len(record.checkpoints) < KEPT:
-        return True
+        return False
     named = {ref.object for ref in record.refs}
     bound = name_of(record.checkpoints[-1].seq, "")
     found = [one.name for one in await log.objects.list(PREFIX)]

@@ -55,7 +55,8 @@ class Upkeep:
         self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
         self._checkpoint_bytes = 0  # the size of the newest checkpoint
-        self._is_swept = False  # True while no obsolete checkpoints are known to remain
+        # The highest seq that a leftover checkpoint can have, or None once all have been swept.
+        self._leftover_seq: int | None = leader.sequencer.fold.next_seq - 1
         self._changed_ms: float | None = None  # when unsaved changes were first noticed
         self._retention = Retention(leader)
         self._freeing = Freeing(leader, self._retention, self._save_checkpoint)
@@ -117,7 +118,7 @@ class Upkeep:
         return record
 
     def _sweep_again(self) -> None:
-        self._is_swept = False
+        self._leftover_seq = self._leader.sequencer.fold.next_seq
 
     async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
         """Run ``work`` and end the leader if it fails, so that none serves without upkeep."""
@@ -198,10 +199,19 @@ class Upkeep:
         )
 
     async def _save_checkpoint(self) -> None:
-        record = await self.write_checkpoint()
+        try:
+            record = await self.write_checkpoint()
+        except (WoodpeckerError, Refused):
+            # The object may have been written without being recorded.
+            self._sweep_again()
+            raise
         self._changed_ms = None
-        if record is not None and not self._is_swept:
-            self._is_swept = await sweep_checkpoints(self._leader.log, record)
+        if record is None or self._leftover_seq is None:
+            return
+        # A sweep reaches only below the older checkpoint, so it repeats until that one is past.
+        is_past = record.checkpoints[-1].seq > self._leftover_seq
+        if await sweep_checkpoints(self._leader.log, record) and is_past:
+            self._leftover_seq = None
 
     async def _save(self) -> None:
         leader = self._leader
