@@ -10,7 +10,7 @@ from tests.integration.cluster_kit import clean_env
 
 @pytest.mark.slow
 def test_it_shows_rates_and_memory(tmp_path):
-    words = f"--output json bench read --store {tmp_path} --tables --volume 3000000 --pairs 1"
+    words = f"bench read --json - --store {tmp_path} --tables --volume 3000000 --pairs 1"
     argv = [sys.executable, "-m", "woodpecker", *words.split()]
     done = subprocess.run(argv, env=clean_env(), capture_output=True, timeout=200, check=False)
     assert done.returncode == 0, done.stderr

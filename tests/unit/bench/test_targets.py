@@ -60,6 +60,7 @@ async def test_a_part_makes_rows_of_the_table(part, tmp_path):
     measured = [row for row in rows if row.figures]
     table = [row.name for row in rows if not row.figures]
     assert measured
-    assert all(row.figures["value"] > 0 for row in measured)
+    # A backlog that does not grow is the only figure that may be zero.
+    assert all(row.figures["value"] > 0 or "adds to the backlog" in row.name for row in measured)
     assert table[:2] == list(HEAD)
     assert len(table) == 2 + len(measured)
