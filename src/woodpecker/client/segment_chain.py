@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
+from woodpecker.client.ownership import OwnershipCheck
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import PackedBlock, pack, pack_one
 from woodpecker.core.batcher import Draft
@@ -23,7 +24,6 @@ from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
-from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
 from woodpecker.segments.prefetch import closing
 
@@ -78,8 +78,7 @@ class SegmentChain:
         self._open: _Open | None = None
         self.current: SegmentWriter | None = None
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll
-        self._owner_read: asyncio.Task[bool] | None = None
-        self._is_closed = False
+        self._ownership = OwnershipCheck(env.runtime, self._owns)
         # called when the open segment asks for a roll
         self.on_roll: Callable[[], None] | None = None
 
@@ -387,8 +386,7 @@ class SegmentChain:
             if self._open is not None:
                 at, self._open, self.current = self._open, None, None
                 await at.writer.abandon()
-            self._is_closed = True
-            await cancel_and_wait(self._owner_read)
+            await self._ownership.close()
 
     async def _finish(self, at: _Open) -> End | None:
         """Stop all appends to the segment and return its end, or None if it has no blocks."""
@@ -457,22 +455,7 @@ class SegmentChain:
 
     async def still_owner(self) -> bool:
         """Check ownership with a read that starts after this call. Concurrent callers share it."""
-        under_way = self._owner_read
-        if under_way is not None and not under_way.done():
-            await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
-        if not self._is_closed:
-            if self._owner_read is under_way:
-                self._owner_read = self._env.runtime.spawn(self._owns(), "still_owner")
-                self._owner_read.add_done_callback(mark_error_seen)
-            assert self._owner_read is not None
-            try:
-                return await asyncio.shield(self._owner_read)
-            except asyncio.CancelledError:
-                caller = asyncio.current_task()
-                if not self._is_closed or (caller is not None and caller.cancelling()):
-                    raise
-        # Closing cancels the shared read, and nothing would cancel one that starts afterwards.
-        return await self._owns()
+        return await self._ownership.ask()
 
     async def _owns(self) -> bool:
         owner = self.owner
