@@ -37,7 +37,7 @@ class Found:
     limit: str = ""
 
     def line(self) -> str:
-        """Return the row as it stands in docs/performance.md."""
+        """Return the row in Markdown."""
         goal = self.goal
         value = _text(self.value, goal.unit)
         measured = f"{self.ours}, {value}" if self.ours else value

@@ -372,7 +372,7 @@ def targets(
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
     ] = False,
 ) -> None:
-    """Measure the table of targets in docs/performance.md."""
+    """Measure the figures in docs/performance.md, and compare them with their targets."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
