@@ -12,9 +12,11 @@ import random
 from collections import Counter
 from dataclasses import dataclass
 from enum import Enum
+from typing import Any
 
 import aiohttp
 from aiohttp import web
+from aiohttp.connector import Connection
 from multidict import CIMultiDict
 from yarl import URL
 
@@ -50,6 +52,26 @@ class FaultRule:
     delay_ms: int = 100  # DELAY, CUT_COMMIT: before it is carried out; DROP: until the cut
 
 
+class _Connector(aiohttp.TCPConnector):
+    """Remembers its transports, because one that is closed with unsent data stays open."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._used: set[asyncio.Transport] = set()
+
+    async def connect(self, *args: Any, **options: Any) -> Connection:
+        connection = await super().connect(*args, **options)
+        if connection.transport is not None:
+            self._used.add(connection.transport)
+        return connection
+
+    def drop_unsent(self) -> None:
+        """Abort the connections that still have data to send."""
+        for transport in self._used:
+            if transport.get_write_buffer_size():
+                transport.abort()
+
+
 class FaultProxy:
     """Listens on loopback, forwards to ``target`` (an endpoint URL).
 
@@ -82,7 +104,7 @@ class FaultProxy:
     async def start(self) -> None:
         """Listen."""
         self._session = aiohttp.ClientSession(
-            auto_decompress=False, skip_auto_headers=_AUTO_HEADERS,
+            connector=_Connector(), auto_decompress=False, skip_auto_headers=_AUTO_HEADERS,
             timeout=aiohttp.ClientTimeout(total=120),
         )  # fmt: skip
         app = web.Application(client_max_size=BODY_MAX_BYTES)
@@ -99,6 +121,8 @@ class FaultProxy:
             await runner.cleanup()
         await self.settle()
         if session is not None:
+            assert isinstance(session.connector, _Connector)
+            session.connector.drop_unsent()
             await session.close()
 
     async def settle(self) -> None:
