@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import queue
 import sys
+import time
 import uuid
 from collections.abc import Iterator
 from typing import Any
@@ -83,15 +84,27 @@ class Stream:
 def main(address: str, name: str, words: list[str]) -> None:
     """Create the channel if need be, find its owner, send, and read."""
     anyone = Server(address)
-    create = anyone.method("AssignmentService", "CreateChannel")
-    request = anyone.make(
-        "CreateChannelRequest", name=name, request=uuid.uuid4().hex, exist_ok=True
-    )
-    channel = create(request, timeout=TIMEOUT_S)
+    channel = create_channel(anyone, name)
     owner = find_owner(anyone, channel.pchannel)
     send(Server(owner.address), owner, channel.vcid, words)
     for seq, text in read(Server(owner.address), owner, channel.vcid):
         print(seq, text)
+
+
+def create_channel(anyone: Server, name: str) -> Any:
+    """Repeat the request while a server that has just started has no coordinator yet."""
+    create = anyone.method("AssignmentService", "CreateChannel")
+    request = anyone.make(
+        "CreateChannelRequest", name=name, request=uuid.uuid4().hex, exist_ok=True
+    )
+    until = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return create(request, timeout=TIMEOUT_S)
+        except grpc.RpcError as error:
+            if error.code() is not grpc.StatusCode.FAILED_PRECONDITION or time.monotonic() > until:
+                raise
+        time.sleep(0.1)
 
 
 def find_owner(anyone: Server, pchannel: str) -> Any:

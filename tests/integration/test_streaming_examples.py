@@ -11,6 +11,8 @@ import pytest
 from tests.integration.cluster_kit import clean_env
 from tests.integration.streaming_kit import up
 
+from woodpecker.streaming import connect
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -18,6 +20,9 @@ ROOT = Path(__file__).resolve().parents[2]
 async def service(tmp_path):
     found = up(tmp_path)
     await found.start()
+    # The server is ready a moment before its coordinator leads, and not every example retries.
+    async with connect([found.address]) as client:
+        await client.create_channel("other")
     yield found
     found.cleanup()
 
