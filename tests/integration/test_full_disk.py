@@ -57,7 +57,12 @@ async def test_writers_and_services_that_run_go_on_by_themselves(small_disk):
         with pytest.raises(wp.WoodpeckerError):
             await writer.append(bytes(BIG))
         await asyncio.to_thread(cli.ok, "log", "delete", "old")
-        await writer.append(b"second")
+        # The deleted log keeps its space for a moment if this process is still sealing it.
+        while True:
+            with suppress(wp.NotWritten):
+                await writer.append(b"second")
+                break
+            await asyncio.sleep(0.1)
         await producer.send(b"second")
         log = await store.open_log("orders")
         assert [entry.payload async for entry in log.read()] == [b"first", b"second"]
