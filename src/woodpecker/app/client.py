@@ -94,11 +94,11 @@ def connect(
         zone: Read from nodes in this zone first. The default is ``WOODPECKER_ZONE``.
         options: Options of the storage URL. They override its query.
     Raises:
-        InvalidRequest: A scheme or option is unknown, or settings contradict each other. It is also
-            raised when the client is opened, if the credentials are refused or if the location is
-            not a store, holds two stores or was written by a newer version.
-        NotFound: When the client is opened, the bucket is missing, or the store is missing and may
-            not be created.
+        InvalidRequest: A scheme or option is unknown, or settings contradict each other. Opening
+            the client also raises this if the credentials are refused, the location is not a store,
+            its data and metadata belong to different stores, or a newer version wrote it.
+        NotFound: The bucket is missing, or the store is missing and may not be created. This is
+            raised when the client is opened.
         Unavailable: When the client is opened, the store is unreachable.
     """
     access = make_access(

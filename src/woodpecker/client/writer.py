@@ -333,7 +333,7 @@ class LogWriter(WriterControl):
         await self._committer.flush()
 
     def reserve(self, size_bytes: int) -> int:
-        """Check that ``submit`` would accept ``size_bytes`` now, and return the seq it would get.
+        """Check that ``submit`` would accept an entry of ``size_bytes`` now, and return its seq.
 
         If ``submit`` would refuse the entry, this raises ``Overloaded``, ``NotWritten``, ``Closed``
         or the error that ended the writer.

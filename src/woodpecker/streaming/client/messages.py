@@ -130,7 +130,7 @@ class Message:
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from, if the channel was opened as a whole."""
+        """The partition that the message came from. It is 0 if you opened a single partition."""
         try:
             return self._partition
         except AttributeError:  # mostly nobody sets it

@@ -46,7 +46,7 @@ class SharedMessage(Message):
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from, if the channel was opened as a whole."""
+        """The partition that the message came from. It is 0 if you opened a single partition."""
         return self._arrival.worker.partition
 
     @property

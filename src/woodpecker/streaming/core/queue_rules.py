@@ -5,7 +5,7 @@
 - [C86] The limit is on the number of unfinished messages, not on their distance from the oldest,
   so a hung worker blocks only its own.
 - [C87] A message whose worker disappeared or let the lock expire returns with that delivery
-  counted. From its second such delivery on it goes only to a worker that holds nothing else.
+  counted. If that was not its first delivery, it next goes to a worker that holds nothing else.
   A worker whose lock expired may be hung, and would use up the message's deliveries. It is passed
   over until it is heard from or another lock time has gone by, unless no other worker is active.
 """
