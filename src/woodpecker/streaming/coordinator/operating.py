@@ -65,7 +65,11 @@ class Operations:
         )
 
     async def move(self, request: Move) -> Done:
-        """A planned move. Raises: Refused: NOT_FOUND; INVALID: that node may get nothing."""
+        """Start to move a pchannel.
+
+        Raises: Refused: NOT_FOUND; INVALID if no suitable node exists; UNAVAILABLE if this
+            coordinator is too new to know that.
+        """
         record = self._assigner.record(request.pchannel)
         if record is None:
             raise _refused(ErrorCode.NOT_FOUND, f"there is no pchannel {request.pchannel!r}")
@@ -74,6 +78,9 @@ class Operations:
             life = self._balancer.life(request.node)
         else:
             life = self._balancer.choose((owner,))
+        if life is None and not self._balancer.is_settled:
+            text = "the coordinator has just started, and has not heard from all members yet"
+            raise _refused(ErrorCode.UNAVAILABLE, text)
         if life is None:
             what = f"node {request.node} cannot" if request.node else "no other node can"
             raise _refused(

@@ -423,3 +423,23 @@ async def test_while_a_write_is_in_doubt_nothing_else_is_decided_however_long() 
     world.faults.calm()
     await world.until(lambda: world.nodes[other].serving.get("p0") == 2)
     await world.stop()
+
+
+@pytest.mark.parametrize("node", ["", "n2"])
+@on_virtual_time
+async def test_a_new_coordinator_asks_to_repeat_a_move_until_it_has_heard_the_nodes(node) -> None:
+    world = await running("n1", "n2", pchannels=1)
+    await world.kill_coordinator("c1")
+    for way in (("n2:1", "c2"), ("c2", "n2:1")):
+        world.network.hold(*way)
+    coordinator = await world.coordinator("c2")
+    await world.until(lambda: coordinator.leadership is not None)
+    await world.sleep(0.5)
+    with pytest.raises(Refused) as refused:
+        await world.ask(Move(pchannel="p0", node=node))
+    assert refused.value.refusal.kind is ErrorCode.UNAVAILABLE
+    for way in (("n2:1", "c2"), ("c2", "n2:1")):
+        world.network.release(*way)
+    await world.sleep(5)
+    await world.ask(Move(pchannel="p0", node=node))
+    await world.stop()
