@@ -25,7 +25,7 @@ ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
 )
-NO_COORDINATOR = "unexpected transactional produce err: COORDINATOR_NOT_AVAILABLE"
+MOVING = re.compile("unexpected transactional produce err: (COORDINATOR|LEADER)_NOT_AVAILABLE")
 
 
 async def kill(cluster, number):
@@ -81,11 +81,12 @@ def is_inconclusive(strike, said):
     """Whether the run stopped at an error that a correct broker can cause too.
 
     franz-go does not retry a join or a commit whose connection a kill has broken. It also gives up
-    a transaction if its coordinator moves for five seconds, which happens on a busy machine. It
-    reports these errors and continues, but its tests stop at any error.
+    a transaction if its coordinator moves for five seconds, which happens on a busy machine. And if
+    it aborts a transaction while a leader moves, it blames the missing leader. It reports these
+    errors and continues, but its tests stop at any error.
     """
     first = next((line for line in said if line.startswith("testConsumer sendErr")), "")
-    return NO_COORDINATOR in first or (strike is kill and CUT_OFF.search(first) is not None)
+    return bool(MOVING.search(first) or (strike is kill and CUT_OFF.search(first)))
 
 
 @pytest.mark.slow
