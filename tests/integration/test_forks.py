@@ -68,7 +68,8 @@ POOL = """
     with multiprocessing.get_context("fork").Pool(2) as pool:
         assert pool.map(reach, range(4)) == [0, 1, 2, 3]
 """
-# To free a call of gRPC is to wake its threads. That aborts a child only some of the time, so this looks at the cause.
+# Freeing an object of gRPC or obstore takes locks of the library's threads, which a child does not have. That aborts
+# or hangs the child only rarely, so this checks that the child does not free them.
 INHERITED = """
     import gc, os, sys, weakref
     import woodpecker as wp
@@ -79,9 +80,12 @@ INHERITED = """
         def __del__(self, write=os.write):
             write(1, b"finalized")
 
-    def calls():
-        found = [one for one in gc.get_objects() if isinstance(one, sys.modules["grpc"].aio.Call)]
-        return [weakref.ref(one) for one in found]
+    def objects():
+        aio, stores = sys.modules["grpc"].aio, sys.modules["obstore.store"]
+        return {
+            kind: [weakref.ref(one) for one in gc.get_objects() if isinstance(one, kind)]
+            for kind in (aio.Call, aio.Channel, stores.S3Store)
+        }
 
     gc.disable()
     with wp.blocking.connect(store, metadata=metadata) as client:
@@ -89,11 +93,13 @@ INHERITED = """
     with wp.blocking.streaming.connect(service) as streaming:
         with streaming.create_channel("inherited").producer() as producer:
             producer.send(b"one")
-    before = calls()
+        held = [ref() for refs in objects().values() for ref in refs]
+    before = objects()
     if not (pid := os.fork()):
-        del client, streaming, producer
+        del client, streaming, producer, held
         gc.collect()
-        assert before and all(call() is not None for call in before)
+        freed = [kind for kind, refs in before.items() if any(ref() is None for ref in refs)]
+        assert all(before.values()) and not freed, freed
         own = Own()  # as a file that the child leaves open
         sys.exit()
     assert os.waitpid(pid, 0)[1] == 0

@@ -318,7 +318,7 @@ class EtcdConnection:
         if self._closed:
             raise Closed("the metadata store was closed; open a new one")
         if endpoint not in self._channels:
-            self._channels[endpoint] = (
+            self._channels[endpoint] = keep_after_fork(
                 grpc.aio.secure_channel(endpoint, self._credentials, options=OPTIONS)
                 if self._credentials
                 else grpc.aio.insecure_channel(endpoint, options=OPTIONS)

@@ -24,7 +24,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.anew import load_anew
 
 Library = Literal["obstore", "grpc"]
-Call = TypeVar("Call")
+T = TypeVar("T")
 
 
 class Handle(Protocol):
@@ -43,7 +43,8 @@ _left_behind: set[Library] = set()  # their threads are in the process that fork
 _own: set[Library] = set()  # loaded by Woodpecker; the program decides about one that it loaded
 _loading = threading.Lock()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
-_calls: weakref.WeakSet[object] = weakref.WeakSet()
+# The key is the object's id, because obstore's stores compare by value.
+_kept: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
 
 
 def refuse_after_fork(handle: Handle) -> None:
@@ -51,10 +52,14 @@ def refuse_after_fork(handle: Handle) -> None:
     _handles.add(handle)
 
 
-def keep_after_fork(call: Call) -> Call:
-    """A forked child never frees this call of gRPC: that would wake threads which are not there, and gRPC aborts."""
-    _calls.add(call)
-    return call
+def keep_after_fork(native: T) -> T:
+    """Make sure that a forked child never frees this object of gRPC or obstore, and return it.
+
+    Freeing it wakes the library's threads, which the child does not have. gRPC may then abort. The
+    child may also wait forever for a lock that one of those threads held during the fork.
+    """
+    _kept[id(native)] = native
+    return native
 
 
 def use_threads_of(library: Library) -> None:
@@ -120,10 +125,10 @@ def _in_child() -> None:
     global _loading  # noqa: PLW0603  another thread of the parent may have held it
     _loading = threading.Lock()
     _left_behind.update(_used)
-    if _calls:
+    if _kept:
         # Python frees at its end what a variable holds. gc.freeze() would keep the program's own files open too.
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(tuple(_calls)))
-        _calls.clear()
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(tuple(_kept.values())))
+        _kept.clear()
     for handle in list(_handles):
         handle.on_fork()
     _handles.clear()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.forks import keep_after_fork
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import cloud_config, cloud_errors
 from woodpecker.storage.url import StoreSettings
@@ -79,11 +80,12 @@ class CloudSession:
         return self._store is not used
 
     def _open(self) -> None:
-        self._store = cloud_config.open_store(
+        store = cloud_config.open_store(
             self._settings,
             self._env,
             retries=self._retries,
             checksum=self._has_checksums,
             creates=self._creates,
         )
+        self._store = keep_after_fork(store)
         self._opened_ms = self._runtime.monotonic_ms()

@@ -110,7 +110,7 @@ class GrpcDialer:
         if self._credentials is not None:
             self._look_at_files()
         if address not in self._channels:
-            self._channels[address] = (
+            self._channels[address] = keep_after_fork(
                 grpc.aio.insecure_channel(address, options=self._options)
                 if self._credentials is None
                 else grpc.aio.secure_channel(address, self._credentials, options=self._options)

@@ -17,7 +17,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.observability.refusals import Refusals
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.forks import use_threads_of
+from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
@@ -75,7 +75,7 @@ class GrpcServer:
         self._authorizer = Authorizer(Keyring(access, runtime), runtime, Rules())
         self._stop_watching: Callable[[], None] = lambda: None
         self._direct = DirectPort(runtime, access, settings)
-        self._server = grpc.aio.server(options=settings.server_options())
+        self._server = keep_after_fork(grpc.aio.server(options=settings.server_options()))
         self.address = f"{address.rpartition(':')[0]}:{self._bind(address, access)}"
 
     def _bind(self, address: str, access: Access) -> int:
