@@ -25,7 +25,10 @@ ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
 )
-MOVING = re.compile("unexpected transactional produce err: (COORDINATOR|LEADER)_NOT_AVAILABLE")
+MOVING = re.compile(
+    "unexpected transactional produce err: (COORDINATOR|LEADER)_NOT_AVAILABLE"
+    "|unable to join group session: NOT_COORDINATOR"
+)
 
 
 async def kill(cluster, number):
@@ -82,8 +85,10 @@ def is_inconclusive(strike, said):
 
     franz-go does not retry a join or a commit whose connection a kill has broken. It also gives up
     a transaction if its coordinator moves for five seconds, which happens on a busy machine. And if
-    it aborts a transaction while a leader moves, it blames the missing leader. It reports these
-    errors and continues, but its tests stop at any error.
+    it aborts a transaction while a leader moves, it blames the missing leader. A join follows a
+    coordinator that has moved only within one session timeout of the first attempt, although a
+    rebalance may take longer. It reports these errors and continues, but its tests stop at any
+    error.
     """
     first = next((line for line in said if line.startswith("testConsumer sendErr")), "")
     return bool(MOVING.search(first) or (strike is kill and CUT_OFF.search(first)))
