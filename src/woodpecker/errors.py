@@ -42,7 +42,10 @@ class AlreadyExists(WoodpeckerError):
 
 
 class Conflict(WoodpeckerError):
-    """A condition of the call did not hold, such as ``expect_seq``, a claim or a version.
+    """A condition of the call did not hold.
+
+    For example, ``expect_seq`` did not match, the ``claim`` of ``Log.open_writer`` was refused, or
+    a stored record no longer had the version that the client had read.
 
     Attributes:
         actual: The value that was found, if it is known. For ``expect_seq`` it is the next seq.
@@ -63,7 +66,10 @@ class NotWritten(WoodpeckerError):
 
 
 class Overloaded(NotWritten):
-    """A queue or a disk is full, and nothing was written. Await ``ready()`` and try again."""
+    """A queue or a disk is full, or a limit has been reached. Nothing was written.
+
+    Try again later. If the queue of a writer or producer is full, await its ``ready()`` first.
+    """
 
     code = "overloaded"
 
@@ -142,7 +148,10 @@ class OutOfRange(WoodpeckerError):
 
 
 class Unavailable(WoodpeckerError):
-    """A store, node, disk or lock holder did not respond in time. The call changed nothing."""
+    """A store, node or disk did not respond in time, or another process did not release a lock.
+
+    The call changed nothing.
+    """
 
     code = "unavailable"
     retryable = True

@@ -97,8 +97,8 @@ def connect(
         InvalidRequest: A scheme or option is unknown, or settings contradict each other. Opening
             the client also raises this if the credentials are refused, the location is not a store,
             its data and metadata belong to different stores, or a newer version wrote it.
-        NotFound: The bucket is missing, or the store is missing and may not be created. This is
-            raised when the client is opened.
+        NotFound: The bucket is missing, or the store is missing and you passed ``create=False`` or
+            ``read_only=True``. This is raised when the client is opened.
         Unavailable: When the client is opened, the store is unreachable.
     """
     access = make_access(

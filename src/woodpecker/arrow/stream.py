@@ -58,7 +58,8 @@ class ArrowStream:
         Awaiting the stream does the same.
 
         Raises:
-            InvalidRequest: JSON cannot be parsed with the given schema.
+            InvalidRequest: The given ``schema`` cannot be used for JSON, for example because the
+                parser does not support one of its types.
         """
         self._loop = asyncio.get_running_loop()
         async with self._opening:

@@ -115,7 +115,10 @@ class Batch:
 
     @property
     def columns(self) -> list[CallerColumn]:
-        """The ``column`` data of the appends that overlap this batch. No payload is decoded."""
+        """The ``column`` data of every append call that has entries in this batch.
+
+        No payload is decoded.
+        """
         base = self._block.header.base_seq
         return [
             CallerColumn(first_seq=base + mark.first, count=mark.count, data=mark.column)

@@ -154,8 +154,8 @@ class Log:
             payload: ``"binary"``, ``"text"``, or ``"json"`` to get a column for each field of a
                 JSON object.
             schema: The fields of JSON payloads. By default they are inferred.
-            errors: With ``"null"``, a payload that does not fit gives nulls and a message in the
-                column ``error`` instead of an exception.
+            errors: With ``"null"``, a payload that cannot be converted raises no exception. Its
+                payload columns are null, and the column ``error`` gives the reason.
             unknown_fields: With ``"ignore"``, JSON fields that are not in the schema are left out.
             infer_rows: The number of payloads from which the schema is inferred, 10,000 by default.
         Raises:
@@ -242,7 +242,9 @@ class Log:
         attributes: dict[str, str] | None = None,
         **options: object,
     ) -> None:
-        """Change the log's options. They take effect with the next segment, and seqs continue.
+        """Change the log's options. They take effect with the next segment.
+
+        The numbering of entries continues without a break.
 
         Args:
             storage: The URL at which new segments are stored. The metadata does not move.
@@ -306,7 +308,8 @@ class Log:
             start, end: Check only the segments that hold seqs in this range. ``end`` is exclusive.
             repair: Repair the damage that can be repaired without losing an acknowledged entry.
         Raises:
-            Corrupt: The log is damaged. ``where`` names the first damage that was found.
+            Corrupt: The log is damaged. The error's attribute ``where`` names the first damage that
+                was found.
         """
         return await verify.verify_log(
             self._env, self.name, self.log_id, start=start, end=end, repair=repair

@@ -38,7 +38,7 @@ class LogObject:
 
 
 class LogObjects:
-    """Immutable objects that are stored, exported and deleted with a log, in ``Log.objects``.
+    """The immutable objects in ``Log.objects``. They are stored, exported and deleted with the log.
 
     A name consists of parts joined by ``/``, such as ``checkpoints/000017``. Each part follows the
     rules for log names. Do not use both ``a`` and ``a/b``, because directories and some servers
@@ -95,9 +95,10 @@ class LogObjects:
     async def read(self, name: str, *, start: int, length: int, storage: int = 0) -> Buffer:
         """Return up to ``length`` bytes of an object, beginning at ``start``.
 
-        The first call looks up the log's storages and searches them. Later calls take one request
-        if the object is in ``storage``. If it is not there, they search all storages, because a
-        restore moves every object into storage 0.
+        ``storage`` is the number of the storage in which you expect the object. The first call
+        looks up the log's storages and searches all of them. Later calls try ``storage`` first, and
+        need only one request if the object is there. Otherwise they search all storages, because
+        the object may have moved: restoring a backup puts every object into storage 0.
 
         Raises:
             NotFound: The object does not exist.

@@ -37,7 +37,8 @@ class VerifyReport:
     """What ``Log.verify`` checked and found intact.
 
     Attributes:
-        digest: The digest of the log's chain of blocks at ``next_seq``.
+        digest: The hash of the last block before ``next_seq``. Each block contains the hash of the
+            previous one, so it also covers all earlier blocks.
         entries, blocks, bytes, segments: How many of each were checked.
         first_seq, next_seq: The range that was checked. ``next_seq`` is exclusive.
         repaired: The keys of the objects that were repaired.

@@ -34,9 +34,9 @@ class LogWriter(WriterControl):
     Any number of tasks of one event loop may share it, and entries get their seqs in the order of
     the calls. It is not thread-safe.
 
-    If an entry fails after it has been given a seq, the writer ends and you need a new one. The
-    writer stays usable if it refuses an entry before giving it a seq. That happens when the entry
-    is too large, ``expect_seq`` does not match, or the queue or the disk is full.
+    If an entry fails while it is being written, the writer ends and you need a new one. The writer
+    stays usable if it refuses an entry before writing it. That happens when the entry is too large,
+    ``expect_seq`` does not match, or the queue or the disk is full.
 
     Attributes:
         name: The name of the log.
@@ -182,14 +182,17 @@ class LogWriter(WriterControl):
             entries: Payloads or ``Entry`` values, up to 128 MiB in total. There must be at least
                 one if ``sequence`` or ``column`` is given.
             expect_seq: Write the entries only if the first one gets exactly this seq.
-            sequence: The number of this batch in the producer session. Repeating one of the last 16
-                numbers returns the first result and writes nothing.
-            producer, producer_epoch: A session from ``grant_producer`` to use instead of the
-                writer's own.
+            sequence: The number of this batch in the producer session, which is the series of
+                batches written under one producer id. Repeating one of the last 16 numbers returns
+                the first result and writes nothing.
+            producer, producer_epoch: An id that you passed to ``grant_producer``, and the epoch
+                that it returned. The batch then belongs to that producer instead of the one named
+                in ``Log.open_writer``.
             column: Up to 64 KiB of your own data to store with the batch. Readers find it in
                 ``Batch.columns``.
         Raises:
-            Conflict: ``sequence`` leaves a gap, the epoch is outdated, or the producer is unknown.
+            Conflict: ``sequence`` leaves a gap, the producer's epoch is outdated, or the producer
+                is unknown.
         """
         payloads, size, headers, stamps = columns_of(entries)
         mark = self._mark(len(payloads), sequence, producer, producer_epoch, column)
@@ -325,7 +328,7 @@ class LogWriter(WriterControl):
         await self._wait_for_room(refused)
 
     async def flush(self) -> None:
-        """Write all submitted entries without lingering, and wait until they are durable.
+        """Write all submitted entries now, ignoring ``linger_ms``, and wait until they are durable.
 
         If the writer has ended, this raises the error that ended it. Cancelling the call does not
         affect the entries.
@@ -333,7 +336,7 @@ class LogWriter(WriterControl):
         await self._committer.flush()
 
     def reserve(self, size_bytes: int) -> int:
-        """Check that ``submit`` would accept an entry of ``size_bytes`` now, and return its seq.
+        """Check that ``submit`` would accept an entry of ``size_bytes`` now. Return ``next_seq``.
 
         If ``submit`` would refuse the entry, this raises ``Overloaded``, ``NotWritten``, ``Closed``
         or the error that ended the writer.

@@ -35,10 +35,11 @@ class WriterControl:
         self._foreign: Closed | None = None  # set in a forked child
 
     async def grant_producer(self, producer: str) -> int:
-        """Open another producer session on this writer, and return its epoch once that is durable.
+        """Open a session for another producer id on this writer, and return the producer's epoch.
 
-        The session's sequence numbers continue after the producer's last batch. Batches with an
-        older epoch are refused from then on.
+        The call returns once the session is durable. Pass the id and the epoch to ``append_many``.
+        Sequence numbers continue after the producer's last batch. Each call increases the
+        producer's epoch, and its batches with an older epoch are refused from then on.
         """
         controls, epoch = self._sessions.grant(producer)
         await self._append_controls(controls)
@@ -117,9 +118,9 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        Take care if you have cancelled an entry's future. That entry may have been refused without
-        your knowledge, and its seq given to the next entry. The result for that seq then describes
-        the next entry, not the cancelled one.
+        Do not rely on the result for an entry whose future you cancelled. If the writer refused
+        that entry, you saw no error, and the next entry got the same seq. The result for that seq
+        then describes the next entry, not the cancelled one.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq

@@ -95,12 +95,18 @@ class Channel(ChannelAdmin):
 
     @property
     def compaction(self) -> Compaction | None:
-        """The compaction settings, or None. Read this from the whole channel, not a partition."""
+        """The compaction settings, or None.
+
+        Get this from a handle to the whole channel, not from a handle to one partition.
+        """
         return compaction_of(self._info)
 
     @property
     def retention_bytes(self) -> int | None:
-        """The size limit of each partition, or None. Read this from the whole channel."""
+        """The size limit of each partition, or None.
+
+        Get this from a handle to the whole channel, not from a handle to one partition.
+        """
         return policy_of(self._info.attributes).retention_bytes
 
     def __repr__(self) -> str:
@@ -360,8 +366,8 @@ class Channel(ChannelAdmin):
         It covers all messages, from any producer, that were acknowledged before this call.
 
         Args:
-            stable: If a Kafka transaction is open, return the position at which consumers wait for
-                it. This corresponds to Kafka's last stable offset.
+            stable: If a Kafka transaction is open, return the position at which consumers pause
+                until the transaction ends. This corresponds to Kafka's last stable offset.
         Raises:
             InvalidRequest: The channel has several partitions.
             NotFound: The channel was deleted.

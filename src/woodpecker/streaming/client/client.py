@@ -202,8 +202,8 @@ class StreamingClient:
         """Create many channels concurrently, and return them in the order of ``names``.
 
         This is much faster than calling ``create_channel`` in a loop, and has the same options and
-        errors. All names are validated before any channel is created. After any other error, some
-        of the channels exist, so repeat the call with ``exist_ok=True``.
+        errors. All names are validated before any channel is created. After any other error, even
+        ``Unavailable``, some of the channels may exist, so repeat the call with ``exist_ok=True``.
         """
         if isinstance(names, str):
             raise InvalidRequest(f"names={names!r}: give several names, or call create_channel")

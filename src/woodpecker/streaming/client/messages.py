@@ -130,7 +130,10 @@ class Message:
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from. It is 0 if you opened a single partition."""
+        """The partition that the message came from.
+
+        It is always 0 if you read through a handle to one partition, even one such as ``orders:3``.
+        """
         try:
             return self._partition
         except AttributeError:  # mostly nobody sets it
@@ -141,7 +144,8 @@ class Message:
         """The offset at which Kafka clients see the message in its partition.
 
         It is None if the message was not received from a channel, is ephemeral, or was written
-        before its channel had offsets. It is also None if the server is too old to report it.
+        before the store reached feature level 2, which introduced offsets. It is also None if the
+        server is too old to report it.
         """
         shift: int | None = getattr(self, "_offset_shift", None)
         return None if shift is None else shift + self._seq + self._index

@@ -20,7 +20,8 @@ class Compaction:
         min_lag_ms: A message is not removed until its replacement is this old. The default is 0.
         max_lag_ms: A message waits at most this long for a compaction. The default, 0, means no
             limit.
-        min_dirty_ratio: Compaction starts when this share of the bytes is new. The default is 0.5.
+        min_dirty_ratio: Compaction starts when this share of a partition's bytes is not yet
+            compacted. The default is 0.5.
         delete_retention_ms: How long a tombstone stays after the older values of its key have been
             removed. The default is one day.
     """

@@ -14,13 +14,13 @@ class QueueState:
     """The state of a shared subscription, in one partition or in all of them together.
 
     Attributes:
-        waiting: The number of messages that wait for a worker. Every offset that the queue has not
-            read yet counts, even if it holds a transaction marker or a filtered, aborted or
-            compacted message.
+        waiting: The number of messages that wait for a worker. It can be too high, because it
+            includes every offset that the queue has not read yet, even one that holds a transaction
+            marker or a filtered, aborted or compacted message.
         running: The number of messages that workers hold, including prefetched ones.
         delayed: The number of messages that wait for the delay of a ``nack``.
         dead: The number of messages that were ever sent to the dead-letter channel or dropped.
-        rejected: The number of dead letters that are not yet in their channel.
+        rejected: The number of dead letters that have yet to be written to the dead-letter channel.
         trouble: The reason why dead letters cannot be sent to their channel, or an empty string.
         workers: The number of connected workers. For several partitions, it is the count of the
             partition that has the most.

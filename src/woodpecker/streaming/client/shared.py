@@ -52,8 +52,9 @@ class SharedSubscription:
     to one worker at a time. It is delivered again unless that worker acknowledges, rejects or
     extends it within ``ack_wait_s``.
 
-    ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. They return at once
-    and are sent within milliseconds. ``flush`` and ``close`` wait until they are durable.
+    ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. These calls return at
+    once, and the client sends them to the leader within milliseconds. ``flush`` and ``close`` wait
+    until every earlier ``ack``, ``nack`` and ``reject`` is durable.
 
     Iterating waits without a time limit, both for messages and for a leader. A cancellation loses
     nothing. Any number of tasks of one event loop may iterate and acknowledge. Iterating and all
@@ -154,8 +155,9 @@ class SharedSubscription:
     async def close(self) -> None:
         """Wait until the acknowledgements are durable, and hand back all other messages.
 
-        A message that your program took and did not finish counts as delivered. One that was only
-        prefetched does not. A second call has no effect. The errors are those of ``flush``.
+        If your program took a message and did not finish it, that delivery counts towards
+        ``max_deliveries``. A message that was only prefetched uses up no delivery. A second call
+        has no effect. The errors are those of ``flush``.
         """
         async with self._changing:
             if not self._is_open:
@@ -216,8 +218,9 @@ class SharedSubscription:
 
         Args:
             max_messages: The largest number of messages to return.
-            timeout_s: Return an empty list after this time. None waits without a limit. A worker
-                that fetches nothing ahead waits at least 50 ms for the leader's answer.
+            timeout_s: Return an empty list after this time. None waits without a limit. If the
+                worker is not prefetching, a timeout below 50 ms is raised to 50 ms, so that the
+                leader has time to answer.
         """
         check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)
         if timeout_s is not None:

@@ -46,7 +46,10 @@ class SharedMessage(Message):
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from. It is 0 if you opened a single partition."""
+        """The partition that the message came from.
+
+        It is always 0 if you read through a handle to one partition, even one such as ``orders:3``.
+        """
         return self._arrival.worker.partition
 
     @property

@@ -30,9 +30,9 @@ class Position:
             its commit.
         index: The message's number within a transaction or a Kafka batch, from 0. Otherwise 0.
         tick: The time of the message in microseconds since 1970, or -1 if it is unknown. Ticks
-            increase along a log.
-        low: The seq at which the server must start reading to find all of the message, or -1 if it
-            is unknown.
+            never decrease within a partition.
+        low: The seq at which the server must start reading to find the whole message, or -1 if it
+            is unknown. A transaction, or a large message sent in pieces, begins before ``seq``.
         term: The number of the leader that reported the position, or 0 if it is unknown.
     """
 
