@@ -45,7 +45,7 @@ class Conflict(WoodpeckerError):
     """A condition of the call did not hold.
 
     For example, ``expect_seq`` did not match, the ``claim`` of ``Log.open_writer`` was refused, or
-    a stored record no longer had the version that the client had read.
+    metadata in the store changed after the client had read it.
 
     Attributes:
         actual: The value that was found, if it is known. For ``expect_seq`` it is the next seq.
@@ -93,8 +93,8 @@ class Aborted(NotWritten):
 class OutcomeUnknown(WoodpeckerError):
     """The write may or may not take effect.
 
-    For a log, call ``LogWriter.resolve`` before you write the entry again. For a channel, read it
-    to find out, or make sure that a duplicate does no harm.
+    For a log, call ``LogWriter.resolve`` before you write the entry again. For a channel, read the
+    channel to see whether the message was written, or make sure that a duplicate does no harm.
     """
 
     code = "outcome_unknown"
@@ -150,7 +150,7 @@ class OutOfRange(WoodpeckerError):
 class Unavailable(WoodpeckerError):
     """A store, node or disk did not respond in time, or another process did not release a lock.
 
-    The call changed nothing.
+    The call changed nothing, unless the documentation of that call says otherwise.
     """
 
     code = "unavailable"

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.integration
 
 
 def test_the_first_commands(shell: Shell) -> None:
-    commands = blocks("docs/cli.md", "")[0].replace("woodpecker read orders --follow\n", "")
+    endless = "woodpecker read orders --from latest --follow\n"
+    commands = blocks("docs/cli.md", "")[0].replace(endless, "")
     lines = shell.run(commands).splitlines()
     assert lines[1:] == ["3 entries appended to orders: seq 0 .. 2", "packed", "shipped"]

@@ -79,10 +79,12 @@ def connect(
             ``s3://b/p?endpoint=...&region=...``. With ``wp://host:port,host:port``, the client asks
             one of these LogStore nodes where the store is.
         metadata: Where the metadata is kept: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir``
-            for one machine. By default a local directory uses SQLite, and a bucket or a network
-            file system uses conditional writes. With ``wp://``, the nodes supply the default.
-        buffer: A local directory, such as ``file:///fast/dir``, for the open segments of a bucket's
-            logs. They then use mode ``file``.
+            for one machine. By default it is kept in the store. A store in a local directory keeps
+            it in SQLite. A store in a bucket or on a network file system keeps it in objects, which
+            are updated with conditional writes. With a ``wp://`` URL, the client asks the LogStore
+            nodes where the metadata is, unless you pass ``metadata``.
+        buffer: If the store is a bucket, keep open segments in this local directory, such as
+            ``file:///fast/dir``. The logs then use mode ``file``.
         read_only: Never write anything, not even metadata.
         create: Create the store if it does not exist. With False, a mistyped URL is an error.
         background: Run sealing, retention and garbage collection while the client is open.
@@ -92,14 +94,16 @@ def connect(
             ``WOODPECKER_SECRET``, or the file named in ``WOODPECKER_SECRET_FILE``.
         tls_ca, tls_cert, tls_key: PEM files for connections to nodes. Any of them turns TLS on.
         zone: Read from nodes in this zone first. The default is ``WOODPECKER_ZONE``.
-        options: Options of the storage URL. They override its query.
+        options: The options that the query of ``url`` can hold, such as ``endpoint`` and
+            ``region``, as keyword arguments. They override those in the query.
     Raises:
         InvalidRequest: A scheme or option is unknown, or settings contradict each other. Opening
             the client also raises this if the credentials are refused, the location is not a store,
-            its data and metadata belong to different stores, or a newer version wrote it.
+            the data and the metadata belong to different stores, or the store was written by a
+            newer version of Woodpecker.
         NotFound: The bucket is missing, or the store is missing and you passed ``create=False`` or
             ``read_only=True``. This is raised when the client is opened.
-        Unavailable: When the client is opened, the store is unreachable.
+        Unavailable: The store is unreachable. This is raised when the client is opened.
     """
     access = make_access(
         os.environ,

@@ -34,8 +34,8 @@ class ArrowStream:
     read it many times, and it holds no resources between reads.
 
     Read it with ``async for`` or ``read_all``. You can also pass it to an Arrow consumer, such as
-    polars or DuckDB, that runs outside the event loop's thread. Reading can raise the errors of
-    ``BatchReader`` for a log, and those of ``Consumption`` for a channel.
+    polars or DuckDB, but you must call that consumer outside the event loop's thread. Reading can
+    raise the errors of ``BatchReader`` for a log, and those of ``Consumption`` for a channel.
     """
 
     def __init__(self, source: Source, form: Form) -> None:

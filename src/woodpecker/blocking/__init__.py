@@ -1,4 +1,4 @@
-"""The API without asyncio. It has the same calls, and each one waits for its result.
+"""The API without asyncio. It has nearly the same calls, and they wait for their results.
 
     with woodpecker.blocking.connect("file:///var/lib/wal") as client:
         log = client.create_log("orders", exist_ok=True)
@@ -15,8 +15,9 @@ threads may use a client and its handles, but only one thread at a time may iter
 an ordinary subscription.
 
 A ``KeyboardInterrupt`` cancels the waiting call, with the same effects as a cancellation in
-asyncio. It closes the iterators of ``read`` and ``consume``, so resume with a new one. A
-subscription stays usable.
+asyncio. If it interrupts an iterator from ``read`` or ``consume``, that iterator is closed, so
+resume with a new one. This differs from asyncio, where an iterator from ``consume`` stays usable
+after a cancellation. A subscription stays usable after a ``KeyboardInterrupt``.
 
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
 that future, including ``Overloaded``. Do not change a mutable payload until the future is done.

@@ -106,7 +106,7 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
     flush = mirror(shared.SharedSubscription.flush)
 
     def close(self) -> None:
-        """Wait until the acknowledgements are durable, and hand back all other messages."""
+        """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
         self._portal.let_go(self._inner.close)
 
 

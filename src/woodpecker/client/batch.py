@@ -41,8 +41,8 @@ class Batch:
     the number of entries.
 
     The entries come from one stored block whose checksum has been verified. That block stays in
-    memory while you keep the batch. If the block was written incorrectly, any property may raise
-    ``Corrupt``.
+    memory while you keep the batch. A block that was written incorrectly can still have a valid
+    checksum, so any property may raise ``Corrupt``.
     """
 
     __slots__ = ("_begin", "_block", "_end", "_payloads")
@@ -67,7 +67,10 @@ class Batch:
         return self._end - self._begin
 
     def head(self, count: int) -> Batch:
-        """Return a batch of at most the first ``count`` entries. It always has at least one."""
+        """Return a batch of the first ``count`` entries, or of all entries if there are fewer.
+
+        A ``count`` below 1 is treated as 1, because a batch is never empty.
+        """
         return Batch(self._block, self._begin, min(self._end, self._begin + max(count, 1)))
 
     @property

@@ -135,9 +135,10 @@ class Client:
 
         Args:
             name: The name of the log.
-            force: Do not fence the last writer first. Use this if its host is gone. If that writer
-                is still running, a few of its appends may be acknowledged but never be readable.
-                ``force`` also allows deleting a log in which a service keeps its data.
+            force: Delete the log without fencing its last writer. Use this if that writer's host is
+                gone. If the writer is still running, a few of its appends may be acknowledged but
+                never be readable. ``force`` also allows deleting a log in which a service keeps its
+                data.
         Raises:
             NotFound: There is no such log.
             InvalidRequest: A service keeps its data in the log.

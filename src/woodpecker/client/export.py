@@ -48,7 +48,7 @@ class ExportReport:
     Attributes:
         first_seq, next_seq: The range of the entries. ``next_seq`` is exclusive.
         digest: The hash of the last block before ``next_seq``. Each block contains the hash of the
-            previous one, so it also covers all earlier blocks.
+            previous one, so the digest also covers all earlier blocks.
         entries, blocks, segments, objects, cursors: How many of each the file holds.
         bytes: The size of the file.
         checksum: The checksum that is recorded in the file.

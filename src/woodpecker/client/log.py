@@ -59,8 +59,8 @@ class Log:
         cancelled, the previous writer may already be fenced, but no acknowledged entry is lost.
 
         Args:
-            producer: An id under which to number batches, so that a repeated batch is written only
-                once. See ``sequence`` in ``LogWriter.append_many``.
+            producer: A producer id. With it, you can number your batches, so that a repeated batch
+                is written only once. See ``sequence`` in ``LogWriter.append_many``.
             claim: A pair ``(number, holder)`` from your own leader election. The call is refused if
                 the log was claimed with a higher number, or with the same number by another holder.
         Raises:
@@ -68,8 +68,8 @@ class Log:
             LogEnded: The log has ended.
             Conflict: The claim was refused.
             Fenced: Another client opened a writer at the same time and won.
-            Unavailable: A store is unreachable, or the previous writer used a local file that can
-                only be fenced on its own host.
+            Unavailable: A store is unreachable, or the previous writer used a local file on
+                another host. Such a writer can only be fenced from that host.
             Corrupt: The log is damaged. ``verify`` finds the damage.
         """
         return Opening(self._open_writer(producer, claim))
@@ -91,7 +91,7 @@ class Log:
         """End the log permanently, and return the seq after its last entry.
 
         This fences the current writer. New writers get ``LogEnded``, and readers that follow the
-        log stop at its end. Ending a log twice is not an error. The errors are those of
+        log stop at its end. Ending a log twice is not an error. The other errors are those of
         ``open_writer``.
         """
         try:
@@ -123,8 +123,8 @@ class Log:
             start: A seq, ``"earliest"``, ``"latest"`` or a ``Cursor``. A negative number counts
                 back from the tail. A datetime with a time zone selects the first entry at or after
                 that time.
-            end: Where to stop, exclusive. It is a seq, a datetime, or ``"tail"`` for the tail at
-                the start of the read. Without ``follow``, the default is ``"tail"``.
+            end: Where to stop, exclusive. It is a seq, a datetime, or ``"tail"``, which is where
+                the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
             follow: Wait for new entries until ``end`` is reached or the log has ended.
         Raises:
             InvalidRequest: ``start`` or ``end`` is not a position. ``BatchReader`` lists the errors
@@ -151,8 +151,8 @@ class Log:
             start: The first entry, as in ``read_batches``.
             end: Where to stop, as in ``read_batches``. A table never extends beyond the current
                 tail.
-            payload: ``"binary"``, ``"text"``, or ``"json"`` to get a column for each field of a
-                JSON object.
+            payload: With ``"binary"`` or ``"text"``, the payload is one column. With ``"json"``,
+                each field of a JSON object gets its own column.
             schema: The fields of JSON payloads. By default they are inferred.
             errors: With ``"null"``, a payload that cannot be converted raises no exception. Its
                 payload columns are null, and the column ``error`` gives the reason.
@@ -188,8 +188,9 @@ class Log:
     ) -> Cursor:
         """Open a durable cursor, and create it if it does not exist.
 
-        If the call is cancelled, the cursor may have been created at a position that has since been
-        trimmed. Reading from it then raises ``OutOfRange`` until a new position is committed.
+        If the call is cancelled, the cursor may still have been created. If the log was trimmed at
+        the same time, that cursor may point to a removed entry. Reading from it then raises
+        ``OutOfRange`` until a new position is committed.
 
         Args:
             name: The name of the cursor within the log.
@@ -222,8 +223,9 @@ class Log:
         Args:
             before: The first seq to keep.
             dry_run: Report what would be removed, and change nothing.
-            hold: Stop at the lowest cursor. Otherwise, reading from a cursor below ``before``
-                raises ``OutOfRange``.
+            hold: Keep the entries that any cursor has yet to read. Without ``hold``, the trim
+                ignores cursors, and reading from a cursor below ``before`` then raises
+                ``OutOfRange``.
         Raises:
             InvalidRequest: ``before`` is not a seq, or a service keeps its data in the log.
             OutOfRange: ``before`` is beyond the tail.

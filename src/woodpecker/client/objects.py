@@ -95,10 +95,14 @@ class LogObjects:
     async def read(self, name: str, *, start: int, length: int, storage: int = 0) -> Buffer:
         """Return up to ``length`` bytes of an object, beginning at ``start``.
 
-        ``storage`` is the number of the storage in which you expect the object. The first call
-        looks up the log's storages and searches all of them. Later calls try ``storage`` first, and
-        need only one request if the object is there. Otherwise they search all storages, because
-        the object may have moved: restoring a backup puts every object into storage 0.
+        ``storage`` is a hint: the number of the storage in which you expect the object (see
+        ``current_storage``). If the hint is right, the call needs only one request. If not, it
+        searches all of the log's storages, because the object may have moved. For example,
+        restoring a backup puts every object into storage 0.
+
+        The first call on a ``LogObjects`` ignores the hint: it looks up the log's storages and
+        searches all of them. ``Log.objects`` returns a new ``LogObjects`` each time, so keep it in
+        a variable.
 
         Raises:
             NotFound: The object does not exist.

@@ -38,7 +38,7 @@ class VerifyReport:
 
     Attributes:
         digest: The hash of the last block before ``next_seq``. Each block contains the hash of the
-            previous one, so it also covers all earlier blocks.
+            previous one, so the digest also covers all earlier blocks.
         entries, blocks, bytes, segments: How many of each were checked.
         first_seq, next_seq: The range that was checked. ``next_seq`` is exclusive.
         repaired: The keys of the objects that were repaired.

@@ -112,9 +112,8 @@ class LogWriter(WriterControl):
     ) -> asyncio.Future[Any]:
         """Queue one entry, and return a future that gives its seq once it is durable.
 
-        The arguments and errors are those of ``append``. An error that occurs after the entry has
-        been given its seq is set on the future. If you cancel the future, the entry may still
-        become durable.
+        The arguments and errors are those of ``append``. An error that occurs after the entry was
+        queued is set on the future. If you cancel the future, the entry may still become durable.
 
         Raises:
             Overloaded: The queue is full. Await ``ready()`` and submit the entry again.
@@ -215,7 +214,7 @@ class LogWriter(WriterControl):
     ) -> asyncio.Future[Any]:
         """Queue entries atomically, and return a future that gives their seqs once durable.
 
-        The first entry gets the value that ``next_seq`` had before the call. Errors and
+        The first entry's seq is the value that ``next_seq`` had before the call. Errors and
         cancellation work as in ``submit``.
 
         Args:

@@ -39,7 +39,8 @@ class WriterControl:
 
         The call returns once the session is durable. Pass the id and the epoch to ``append_many``.
         Sequence numbers continue after the producer's last batch. Each call increases the
-        producer's epoch, and its batches with an older epoch are refused from then on.
+        producer's epoch. From then on, the writer refuses batches that the producer sends with an
+        older epoch.
         """
         controls, epoch = self._sessions.grant(producer)
         await self._append_controls(controls)
@@ -118,9 +119,10 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        Do not rely on the result for an entry whose future you cancelled. If the writer refused
-        that entry, you saw no error, and the next entry got the same seq. The result for that seq
-        then describes the next entry, not the cancelled one.
+        If you cancelled an entry's future, do not rely on the result for its seq, which may now
+        belong to another entry. An entry gets its seq when it is queued. If the writer later
+        refuses the entry, the next entry gets the same seq. The future would normally tell you of
+        the refusal, but a cancelled future cannot.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq
@@ -167,8 +169,8 @@ class WriterControl:
         If submitted entries fail during the call, it raises their error. A writer that has already
         ended only releases its resources.
 
-        If the call is cancelled or the segment cannot be closed, the next writer closes it. No
-        acknowledged entry is lost.
+        The call also closes the log's open segment. If that fails or the call is cancelled, the
+        next writer closes the segment. No acknowledged entry is lost.
         """
         if self._foreign is not None:
             return  # the tasks, sockets and segment belong to the parent process

@@ -52,8 +52,8 @@ class Channel(ChannelAdmin):
     raise ``NotFound``, even if a new channel gets the same name.
 
     A position or a seq belongs to one partition. If you pass one to a handle that covers several
-    partitions, the call raises ``InvalidRequest``, so call ``partition`` first. Times are valid in
-    all partitions.
+    partitions, the call raises ``InvalidRequest``, so call ``partition`` first. A time, such as a
+    datetime or a ``Tick``, works with any handle, because it applies to all partitions.
 
     Attributes:
         name: The name of the channel.
@@ -80,7 +80,10 @@ class Channel(ChannelAdmin):
 
     @property
     def pchannel(self) -> str:
-        """The name of the channel's log. Channels in one log share a leader and a clock."""
+        """The name of the channel's log. With several partitions, it is the log of partition 0.
+
+        Channels in one log have the same leader, and their ticks come from the same clock.
+        """
         return self._info.pchannel
 
     @property
@@ -174,8 +177,8 @@ class Channel(ChannelAdmin):
             start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
                 to start with that message, or ``position.after()`` to start after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
-            end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"`` for the
-                end of the channel at the start of the read. With None, the iterator waits for new
+            end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"``, which is
+                where the channel ends when the read begins. With None, the iterator waits for new
                 messages forever.
             where: A filter that the server applies.
             ticks: Also yield a ``TickSignal`` from time to time. This needs a single partition.
@@ -205,7 +208,7 @@ class Channel(ChannelAdmin):
         """Return an async iterator over lists of messages, which is faster than ``consume``.
 
         Each list holds messages that were written together, or a whole transaction. The arguments
-        and errors are those of ``consume``.
+        and errors are those of ``consume``, except that there is no ``ticks``.
         """
         if self._parts:
             return self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
@@ -315,8 +318,10 @@ class Channel(ChannelAdmin):
         consumer, and a new consumer fences the old one. A shared subscription divides its messages
         among any number of workers.
 
-        ``ack_wait_s`` and the arguments after it need ``shared=True``. If you leave one out, an
-        existing subscription keeps its stored value, and a new one gets the default.
+        ``ack_wait_s``, ``max_deliveries``, ``dead_letters``, ``ordered`` and ``prefetch`` need
+        ``shared=True``. The subscription stores all of these except ``prefetch``. If you leave out
+        a stored setting, an existing subscription keeps its value, and a new subscription gets the
+        default.
 
         Args:
             cursor: The name of the subscription within the channel.

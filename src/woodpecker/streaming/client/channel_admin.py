@@ -118,7 +118,8 @@ class ChannelAdmin(QueueAdmin):
             before: The first message to keep, given like ``start`` in ``consume``. A transaction or
                 a Kafka batch is never split.
             dry_run: Report what would be removed, and change nothing.
-            hold: Stop at the subscription that is furthest behind.
+            hold: Keep the messages that any subscription still needs. The trim then goes no further
+                than the position of the subscription that is furthest behind.
             count_for_s: Stop counting the removed messages after this time.
         Raises:
             InvalidRequest: ``before`` is invalid, or you lack the permission to manage the channel.

@@ -30,7 +30,7 @@ class Tick(int):
 
 
 class TickSignal(NamedTuple):
-    """A promise that no more messages will arrive up to a time. See ``Channel.consume``.
+    """A watermark: all messages up to this tick have been delivered. See ``Channel.consume``.
 
     Attributes:
         tick: Every later message has a tick above this one.
@@ -49,8 +49,8 @@ class Message:
         payload: Up to 64 MiB of bytes.
         key: Up to 4 KiB of bytes, or None.
         type: A label of your choice, up to 256 characters, or None.
-        tick: The time that the leader gave the message, in microseconds since 1970. It is -1 in a
-            message that you created.
+        tick: The time at which the leader accepted the message, in microseconds since 1970. It is
+            -1 in a message that you created.
         is_ephemeral: Whether it was sent only to connected consumers, without being stored.
     """
 

@@ -14,12 +14,13 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 class Compaction:
     """The settings of a compacted channel, as in ``compact=Compaction(max_lag_ms=3_600_000)``.
 
-    A field that is None keeps its current value or its default.
+    If a field is None, the channel keeps its current value for that setting, or uses the default if
+    it has none.
 
     Attributes:
         min_lag_ms: A message is not removed until its replacement is this old. The default is 0.
-        max_lag_ms: A message waits at most this long for a compaction. The default, 0, means no
-            limit.
+        max_lag_ms: Compaction starts when a message has stayed uncompacted for this long, even if
+            ``min_dirty_ratio`` is not reached. The default, 0, means no limit.
         min_dirty_ratio: Compaction starts when this share of a partition's bytes is not yet
             compacted. The default is 0.5.
         delete_retention_ms: How long a tombstone stays after the older values of its key have been

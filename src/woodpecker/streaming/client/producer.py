@@ -227,9 +227,10 @@ class Producer:
     ) -> asyncio.Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
-        The arguments and errors are those of ``send``. An error that occurs after the message was
-        queued is set on the future. If you cancel the future, the message may still be written. If
-        the producer has ended, the call raises the error that ended it.
+        The arguments and errors are those of ``send``, except that there is no ``ephemeral``. An
+        error that occurs after the message was queued is set on the future. If you cancel the
+        future, the message may still be written. If the producer has ended, the call raises the
+        error that ended it.
 
         Raises:
             Overloaded: The queue is full. Await ``ready()`` and submit the message again.

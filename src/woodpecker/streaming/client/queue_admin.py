@@ -68,8 +68,8 @@ class QueueAdmin:
 
         Args:
             cursor: The name of the subscription.
-            dead_letters: The channel that holds them, if it is not the subscription's current
-                dead-letter channel.
+            dead_letters: The channel to read the dead letters from. The default is the
+                subscription's current dead-letter channel.
         Raises:
             InvalidRequest: There is no dead-letter channel, this channel is compacted, or this
                 handle does not cover all partitions.

@@ -22,8 +22,8 @@ class QueueState:
         dead: The number of messages that were ever sent to the dead-letter channel or dropped.
         rejected: The number of dead letters that have yet to be written to the dead-letter channel.
         trouble: The reason why dead letters cannot be sent to their channel, or an empty string.
-        workers: The number of connected workers. For several partitions, it is the count of the
-            partition that has the most.
+        workers: The number of connected workers. With several partitions, the workers are counted
+            in each partition, and this is the highest count.
         is_at_limit: Whether so many messages are unfinished that no new ones are delivered.
         ack_wait_s, max_deliveries, dead_letters, ordered: The settings that ``Channel.subscribe``
             describes.

@@ -153,7 +153,7 @@ class SharedSubscription:
         self._buffer.workers.clear()
 
     async def close(self) -> None:
-        """Wait until the acknowledgements are durable, and hand back all other messages.
+        """Wait until the acknowledgements are durable, and hand back all unfinished messages.
 
         If your program took a message and did not finish it, that delivery counts towards
         ``max_deliveries``. A message that was only prefetched uses up no delivery. A second call

@@ -288,7 +288,7 @@ class Subscription:
     def lag(self) -> int:
         """The number of log entries between ``position`` and the latest known end of the log.
 
-        This includes the entries of other channels in the same log. ``Channel.lag`` counts exactly.
+        This includes the entries of other channels in the same log, which ``Channel.lag`` omits.
         """
         acks, deliveries = self._opened
         tail, done = deliveries.consumer.tail, acks.done

@@ -32,10 +32,11 @@ class Transaction:
 
     Use the result of ``Producer.transaction`` in ``async with``. The transaction commits at the end
     of the block, and aborts if an exception leaves the block. While the block runs, a heartbeat is
-    sent every third of ``keep_alive_s``. Any number of tasks of one event loop may share it.
+    sent every ``keep_alive_s / 3`` seconds. Any number of tasks of one event loop may share the
+    transaction.
 
-    A producer can have eight open transactions. Entering another one waits, and raises
-    ``Overloaded`` if none of them ends within the client's ``timeout_s``.
+    A producer can have eight open transactions. If you start a ninth, ``async with`` waits for one
+    of the eight to end. It raises ``Overloaded`` if none ends within the client's ``timeout_s``.
 
     Attributes:
         position: The position of the transaction's first message. It is None before the commit,
@@ -73,7 +74,8 @@ class Transaction:
 
         If the call is cancelled, the message may still be part of the transaction. Let the
         cancellation propagate out of the ``async with`` block, which aborts the transaction. The
-        arguments and other errors are those of ``Producer.send``.
+        arguments and other errors are those of ``Producer.send``, except that there is no
+        ``ephemeral``.
 
         Raises:
             Aborted: The transaction was aborted. Run all of it again.

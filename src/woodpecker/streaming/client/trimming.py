@@ -25,7 +25,8 @@ class ChannelTrim:
     Attributes:
         position: The position of the first message that is kept, or the end of the channel. With
             several partitions, it is the position in the first one.
-        messages: The number of removed messages, including expired ones that a subscription held.
+        messages: The number of removed messages. It includes messages that were past retention, but
+            were still kept for a subscription.
         bytes: The size of their payloads.
         is_exact: False if counting ran out of time, so that more may have been removed.
         held_by: The subscription that limited a trim with ``hold=True``, if any.

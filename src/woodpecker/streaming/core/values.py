@@ -33,7 +33,8 @@ class Position:
             never decrease within a partition.
         low: The seq at which the server must start reading to find the whole message, or -1 if it
             is unknown. A transaction, or a large message sent in pieces, begins before ``seq``.
-        term: The number of the leader that reported the position, or 0 if it is unknown.
+        term: The term of the leader that reported the position, or 0 if it is unknown. Each new
+            leader of the underlying log gets a higher term.
     """
 
     seq: int
