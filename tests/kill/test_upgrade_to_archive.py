@@ -100,7 +100,8 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
             await member.stop()
             member._env = clean_env(WOODPECKER_TEST_SETTINGS=QUICK, **KEYS)
             await member.start()
-        assert await read_for_each_byte(0) > 3, "the partition shares its log"
+        # The released version made 16 logs, so each one holds two of the history's partitions.
+        assert await read_for_each_byte(0) > 1.5, "the partition shares its log"
 
         words = ("--store", bucket.url, "--metadata", metadata, "cluster", "upgrade")
         assert b"level 4" in await asyncio.to_thread(command, *words, env=clean_env(**KEYS))
