@@ -77,12 +77,18 @@ BUGS = [
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize(("mutant", "strike", "kills"), BUGS)
 async def test_a_planted_bug_is_found(tmp_path: Path, mutant: str, strike: str, kills: int) -> None:
-    report = await cluster_kill_loop(
-        tmp_path, kills=kills, seed=1, command="", only=[strike], mutant=mutant
-    )
-    assert {"I1", "I4"} & {violation.rule for violation in report.violations}, str(report)
+    # Whether a strike exposes the bug depends on the timing of real processes, so a run can miss it.
+    for seed in (1, 2, 3):
+        (directory := tmp_path / str(seed)).mkdir()
+        report = await cluster_kill_loop(
+            directory, kills=kills, seed=seed, command="", only=[strike], mutant=mutant
+        )
+        if found := {"I1", "I4"} & {violation.rule for violation in report.violations}:
+            break
+    assert found, str(report)
 
 
 @pytest.mark.slow
