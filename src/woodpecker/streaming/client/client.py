@@ -151,7 +151,7 @@ class StreamingClient:
         Args:
             name: The name of the channel.
             exist_ok: If the channel exists, open it and leave its options unchanged.
-            retention_age_s: Remove messages once they are this old. None sets no age limit.
+            retention_age_s: The age from which messages may be removed. None sets no age limit.
             attributes: Free-form text to store with the channel.
             partitions: The number of partitions, which are spread over the service's logs. Messages
                 with the same key go to the same partition, and each partition keeps its order.
@@ -260,7 +260,7 @@ class StreamingClient:
             partitions: The new number of partitions, which cannot be lower than before. Keys then
                 map to other partitions, but existing messages do not move. Handles that are already
                 open keep using the old number.
-            retention_age_s: Remove messages once they are this old. 0 removes the age limit.
+            retention_age_s: The age from which messages may be removed. 0 removes the age limit.
             attributes: The attributes to add or replace. The others are kept.
             compact: Turn compaction on or off. This does not change retention by age or size.
             retention_bytes: The size limit of each partition. 0 removes the limit.
