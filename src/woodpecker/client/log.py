@@ -43,6 +43,7 @@ class Log:
         self.name = name
         self.log_id = log_id
         self._env = env
+        self._objects = LogObjects(env, name, log_id)
         self._claim: Claim | None = None  # of the writer that was opened by this handle
 
     def __repr__(self) -> str:
@@ -211,7 +212,7 @@ class Log:
     @property
     def objects(self) -> LogObjects:
         """Your own objects, such as checkpoints, that are stored and deleted with the log."""
-        return LogObjects(self._env, self.name, self.log_id)
+        return self._objects
 
     # --- care ---
 

@@ -1,8 +1,9 @@
-"""Objects of a layer above that belong to one log: checkpoints and the like.
+"""Objects that a higher layer stores with a log, such as checkpoints.
 
-They lie under the log's id in its first storage, or in the one that their writer chose. Sweeps leave them alone, exports take them along, and
-deleting the log deletes them. An object never changes once it is there: a holder that was paused
-cannot overwrite what its successor wrote; who needs a new version takes a new name.
+They are stored under the log's id, in its first storage or in the one that their writer chose.
+Garbage collection leaves them alone, exports include them, and deleting the log deletes them.
+Objects are immutable, so a writer that was paused cannot overwrite what its successor wrote. A new
+version needs a new name.
 """
 
 from __future__ import annotations
@@ -100,18 +101,16 @@ class LogObjects:
         searches all of the log's storages, because the object may have moved. For example,
         restoring a backup puts every object into storage 0.
 
-        The first call on a ``LogObjects`` ignores the hint: it looks up the log's storages and
-        searches all of them. ``Log.objects`` returns a new ``LogObjects`` each time, so keep it in
-        a variable.
+        The first call on a ``Log`` handle may need one more request, to look up the log's storages.
 
         Raises:
             NotFound: The object does not exist.
         """
         key = keys.caller_object(self._log_id, name)
-        if self._storages:
-            url = self._storages[storage if storage < len(self._storages) else 0]
-            with suppress(NotFound):
-                return (await self._env.places.objects(url).get(key, start=start, length=length))[0]
+        storages = self._storages or (await self._manifest()).storages
+        url = storages[storage if 0 <= storage < len(storages) else 0]
+        with suppress(NotFound):
+            return (await self._env.places.objects(url).get(key, start=start, length=length))[0]
         return await self._search(await self._stores(), name, key, start, length)
 
     async def list(self, prefix: str = "") -> list[LogObject]:

@@ -10,6 +10,7 @@ from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import delete_log
 from woodpecker.errors import OutcomeUnknown
 from woodpecker.storage.base import Buffer
+from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryObjectStore
 
 
@@ -104,3 +105,28 @@ async def test_a_lost_answer_is_asked_again(monkeypatch, is_carried_out):
     monkeypatch.setattr(MemoryObjectStore, "create", lose)
     await log.objects.put("checkpoint", b"state")
     assert bytes(await log.objects.get("checkpoint")) == b"state"
+
+
+async def test_a_read_with_the_right_storage_asks_no_other_storage(tmp_path, monkeypatch):
+    asked = []
+    plain = LocalObjectStore.get
+
+    async def get(self, key, **span):
+        if key.endswith("/slice"):
+            asked.append(self.url.removeprefix(tmp_path.as_uri()).split("/")[1])
+        return await plain(self, key, **span)
+
+    monkeypatch.setattr(LocalObjectStore, "get", get)
+    async with wp.connect(str(tmp_path / "first")) as client:
+        log = await client.create_log("orders")
+        await log.alter(storage=(tmp_path / "second").as_uri())
+        await log.objects.put("slice", b"abcdef", storage=1)
+
+        log = await client.open_log("orders")
+        for _ in range(2):
+            assert bytes(await log.objects.read("slice", start=2, length=3, storage=1)) == b"cde"
+        assert asked == ["second", "second"]
+
+        for wrong in (0, 7):
+            found = await log.objects.read("slice", start=0, length=2, storage=wrong)
+            assert bytes(found) == b"ab"
