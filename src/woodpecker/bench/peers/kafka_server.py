@@ -29,7 +29,13 @@ POM = """<project>
 """
 DEPENDENCY = """<dependency>
 <groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>
-</dependency>"""
+{}</dependency>"""
+# Kafka's tools depend on Kafka Connect and its web server, which none of the tools that we run use.
+EXCLUSIONS = {
+    "kafka-tools": """<exclusions><exclusion>
+<groupId>org.apache.kafka</groupId><artifactId>connect-runtime</artifactId>
+</exclusion></exclusions>"""
+}
 PROPERTIES = """process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@{host}:{controller}
@@ -99,7 +105,11 @@ async def maven_jars(cache: Path, coordinates: Sequence[str]) -> Path:
 def _fetch(scratch: Path, coordinates: Sequence[str]) -> list[str]:
     """What Maven has to do, in ``scratch``."""
     pom = scratch / "pom.xml"
-    pom.write_text(POM.format("".join(DEPENDENCY.format(*one.split(":")) for one in coordinates)))
+    dependencies = (
+        DEPENDENCY.format(group, artifact, version, EXCLUSIONS.get(artifact, ""))
+        for group, artifact, version in (one.split(":") for one in coordinates)
+    )
+    pom.write_text(POM.format("".join(dependencies)))
     goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
     return ["-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={scratch / 'jars'}"]
 
