@@ -76,8 +76,8 @@ def connect(
     Args:
         url: A path, ``file:///dir``, ``s3://bucket/prefix``, ``gs://``, ``az://``, ``oss://``,
             ``cos://`` or ``memory://[name]``. The query may hold options, as in
-            ``s3://b/p?endpoint=...&region=...``. With ``wp://host:port,host:port``, the client asks
-            one of these LogStore nodes where the store is.
+            ``s3://b/p?endpoint=...&region=...``. A URL of the form ``wp://host:port,host:port``
+            lists LogStore nodes, and the client asks one of them where the store is.
         metadata: Where the metadata is kept: ``etcd://h1:2379,h2:2379/prefix``, or ``file:///dir``
             for one machine. By default it is kept in the store. A store in a local directory keeps
             it in SQLite. A store in a bucket or on a network file system keeps it in objects, which

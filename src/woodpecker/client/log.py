@@ -128,8 +128,8 @@ class Log:
                 the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
             follow: Wait for new entries until ``end`` is reached or the log has ended.
         Raises:
-            InvalidRequest: ``start`` or ``end`` is not a position. ``BatchReader`` lists the errors
-                during iteration.
+            InvalidRequest: ``start`` or ``end`` is invalid. ``BatchReader`` lists the errors during
+                iteration.
         """
         return reader.read_batches(
             self._env, self.name, self.log_id, start=start, end=end, follow=follow

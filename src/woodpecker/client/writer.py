@@ -35,8 +35,9 @@ class LogWriter(WriterControl):
     the calls. It is not thread-safe.
 
     If an entry fails while it is being written, the writer ends and you need a new one. The writer
-    stays usable if it refuses an entry before writing it. That happens when the entry is too large,
-    ``expect_seq`` does not match, or the queue or the disk is full.
+    stays usable if it refuses an entry before writing it. It refuses an entry if the entry is too
+    large, ``expect_seq`` does not match, the disk is full, or the writer's queue of pending entries
+    is full.
 
     Attributes:
         name: The name of the log.
@@ -77,7 +78,7 @@ class LogWriter(WriterControl):
             InvalidRequest: The entry is invalid. The writer stays usable.
             Conflict: The next seq is not ``expect_seq``. The writer stays usable.
             NotWritten: The entry was not written, for example because the disk is full.
-                ``ended_by`` tells whether the writer has ended.
+                Check ``LogWriter.ended_by`` to see whether the writer has ended.
             LogEnded, Closed: The log has ended or the writer is closed. Nothing was written.
             OutcomeUnknown: The entry may have been written, and the writer has ended. ``resolve``
                 finds out what happened.
@@ -182,8 +183,9 @@ class LogWriter(WriterControl):
                 one if ``sequence`` or ``column`` is given.
             expect_seq: Write the entries only if the first one gets exactly this seq.
             sequence: The number of this batch in the producer session, which is the series of
-                batches written under one producer id. Repeating one of the last 16 numbers returns
-                the first result and writes nothing.
+                batches written under one producer id. If you repeat one of the last 16 numbers, the
+                call writes nothing and returns the same result as the original call with that
+                number.
             producer, producer_epoch: An id that you passed to ``grant_producer``, and the epoch
                 that it returned. The batch then belongs to that producer instead of the one named
                 in ``Log.open_writer``.

@@ -38,7 +38,7 @@ class WriterControl:
         """Open a session for another producer id on this writer, and return the producer's epoch.
 
         The call returns once the session is durable. Pass the id and the epoch to ``append_many``.
-        Sequence numbers continue after the producer's last batch. Each call increases the
+        The producer's ``sequence`` numbers continue from its last batch. Each call increases the
         producer's epoch. From then on, the writer refuses batches that the producer sends with an
         older epoch.
         """
@@ -119,10 +119,10 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        If you cancelled an entry's future, do not rely on the result for its seq, which may now
-        belong to another entry. An entry gets its seq when it is queued. If the writer later
-        refuses the entry, the next entry gets the same seq. The future would normally tell you of
-        the refusal, but a cancelled future cannot.
+        If you cancelled an entry's future, do not rely on what ``resolve`` reports for that entry's
+        seq, because the seq may now belong to another entry. An entry gets its seq when it is
+        queued. If the writer later refuses the entry, the next entry gets the same seq. The future
+        would normally tell you of the refusal, but a cancelled future cannot.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq
@@ -166,8 +166,8 @@ class WriterControl:
     async def close(self) -> None:
         """Wait for all submitted entries, and close the writer. A second call has no effect.
 
-        If submitted entries fail during the call, it raises their error. A writer that has already
-        ended only releases its resources.
+        If submitted entries fail during the call, it raises their error. If the writer has already
+        ended, ``close`` only releases its resources.
 
         The call also closes the log's open segment. If that fails or the call is cancelled, the
         next writer closes the segment. No acknowledged entry is lost.

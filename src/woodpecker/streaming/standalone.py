@@ -56,8 +56,9 @@ class Standalone:
     def connect(self, *, timeout_s: float = TIMEOUT_S, name: str = "") -> StreamingClient:
         """Return a client of this service, to use in ``async with``.
 
-        Close the client before the service stops. The arguments are those of
-        ``woodpecker.streaming.connect``, except that ``name`` is empty by default.
+        Close the client before the service stops. ``timeout_s`` and ``name`` work as in
+        ``woodpecker.streaming.connect``, except that an omitted ``name`` stays empty instead of
+        identifying the program, process and host.
         """
         if self._network is None:
             raise Closed(

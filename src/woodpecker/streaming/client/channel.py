@@ -335,7 +335,8 @@ class Channel(ChannelAdmin):
                 default is ``""``, which drops them.
             ordered: With ``"key"``, the messages of each key are delivered one after another. This
                 cannot change.
-            prefetch: How many messages this worker fetches ahead. None adapts to its speed.
+            prefetch: How many messages this worker fetches ahead. With None, the number adapts to
+                the worker's speed.
         Raises:
             InvalidRequest: An option is invalid.
         """

@@ -202,8 +202,9 @@ class StreamingClient:
         """Create many channels concurrently, and return them in the order of ``names``.
 
         This is much faster than calling ``create_channel`` in a loop, and has the same options and
-        errors. All names are validated before any channel is created. After any other error, even
-        ``Unavailable``, some of the channels may exist, so repeat the call with ``exist_ok=True``.
+        errors. All names are validated before any channel is created. If the call fails for any
+        reason other than an invalid name, even with ``Unavailable``, some of the channels may
+        exist. Repeat the call with ``exist_ok=True``.
         """
         if isinstance(names, str):
             raise InvalidRequest(f"names={names!r}: give several names, or call create_channel")

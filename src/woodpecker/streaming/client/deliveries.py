@@ -91,7 +91,8 @@ class Consumption(Closing, Generic[Item]):
     Its resources are released when you drop it. ``aclose`` or ``async with`` releases them at once.
 
     Raises:
-        OutOfRange: The next message has been removed. ``earliest`` is the first seq that is left.
+        OutOfRange: The next message has been removed. The error's attribute ``earliest`` is the
+            first seq that can still be read.
         NotFound: The channel was deleted.
         Corrupt: Stored data is damaged.
     """

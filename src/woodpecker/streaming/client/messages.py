@@ -132,7 +132,8 @@ class Message:
     def partition(self) -> int:
         """The partition that the message came from.
 
-        It is always 0 if you read through a handle to one partition, even one such as ``orders:3``.
+        The exception is a handle to a single partition, whose messages always report 0. For
+        example, a message that you read through a handle to ``orders:3`` reports 0, not 3.
         """
         try:
             return self._partition

@@ -36,8 +36,8 @@ class Redrive:
 
     Attributes:
         messages: The number of dead letters that were sent back.
-        skipped: The number that were left out, because they are Kafka records with a larger key or
-            larger headers than a native message can have.
+        skipped: The number of dead letters that could not be sent back because they are Kafka
+            records whose key or headers are too large for a native message.
     """
 
     messages: int

@@ -219,7 +219,7 @@ class SharedSubscription:
         Args:
             max_messages: The largest number of messages to return.
             timeout_s: Return an empty list after this time. None waits without a limit. If the
-                worker is not prefetching, a timeout below 50 ms is raised to 50 ms, so that the
+                worker is not prefetching, a timeout below 50 ms is treated as 50 ms, so that the
                 leader has time to answer.
         """
         check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)

@@ -230,7 +230,9 @@ class Subscription:
     # --- acknowledging ---
 
     async def ack(self, message: Message | Position) -> None:
-        """Acknowledge one message. The order does not matter, and repeating it does no harm.
+        """Acknowledge one message.
+
+        You can acknowledge messages in any order, and acknowledging one twice does no harm.
 
         The call returns at once. The acknowledgement is stored within a second, or when the
         subscription closes. With several partitions, pass the message and not its position.

@@ -74,8 +74,8 @@ class Transaction:
 
         If the call is cancelled, the message may still be part of the transaction. Let the
         cancellation propagate out of the ``async with`` block, which aborts the transaction. The
-        arguments and other errors are those of ``Producer.send``, except that there is no
-        ``ephemeral``.
+        arguments are those of ``Producer.send``, except that there is no ``ephemeral``. The call
+        can raise the errors of ``Producer.send``, and also ``Aborted``.
 
         Raises:
             Aborted: The transaction was aborted. Run all of it again.
