@@ -18,7 +18,8 @@ class CallerColumn:
     """The ``column`` data that was stored with one call of ``LogWriter.append_many``.
 
     Attributes:
-        first_seq, count: The entries of that call. They may extend beyond the batch that you read.
+        first_seq, count: The seq of the first entry that the call appended, and the number of
+            entries that it appended. Some of those entries may be outside the batch that you read.
         data: The bytes that were given as ``column``.
     """
 

@@ -48,8 +48,8 @@ class Client:
     async def open(self) -> Client:
         """Connect to the store and check that it is a Woodpecker store.
 
-        ``async with`` calls this method. A second call has no effect. ``woodpecker.connect`` lists
-        the errors.
+        ``async with`` calls this method. A second call has no effect. For the errors that it can
+        raise, see ``woodpecker.connect``.
         """
         if self._is_closed:
             raise Closed("this client is closed; connect again")

@@ -128,8 +128,8 @@ class Log:
                 the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
             follow: Wait for new entries until ``end`` is reached or the log has ended.
         Raises:
-            InvalidRequest: ``start`` or ``end`` is invalid. ``BatchReader`` lists the errors during
-                iteration.
+            InvalidRequest: ``start`` or ``end`` is invalid. For the errors that can occur during
+                iteration, see ``BatchReader``.
         """
         return reader.read_batches(
             self._env, self.name, self.log_id, start=start, end=end, follow=follow
@@ -285,7 +285,7 @@ class Log:
         return await describe(self._env, self.name, self.log_id)
 
     async def is_open(self) -> bool:
-        """Return whether a writer has the log open, or died without closing it.
+        """Return True if a writer has the log open, and also if a writer died without closing it.
 
         Raises:
             NotFound: The log was deleted.

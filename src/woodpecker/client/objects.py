@@ -45,7 +45,7 @@ class LogObjects:
     rules for log names. Do not use both ``a`` and ``a/b``, because directories and some servers
     cannot store both.
 
-    Any number of tasks may use the objects. Every method can raise these errors.
+    Any number of tasks may use the objects. Every method can raise the errors below.
 
     Raises:
         NotFound: The log was deleted.

@@ -82,8 +82,9 @@ class LogWriter(WriterControl):
             LogEnded, Closed: The log has ended or the writer is closed. Nothing was written.
             OutcomeUnknown: The entry may have been written, and the writer has ended. ``resolve``
                 finds out what happened.
-            Fenced: Another writer took over, and this one has ended. ``outcome`` tells what is
-                known about the entry.
+            Fenced: Another writer took over, and this one has ended. The error's attribute
+                ``outcome`` is ``"not_written"`` if the entry was not written, or ``"unknown"`` if
+                it may have been.
         """
         if headers is None and timestamp_us is None and expect_seq is None:
             if self._streak.is_established and type(payload) is bytes:

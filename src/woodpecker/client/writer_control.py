@@ -121,8 +121,9 @@ class WriterControl:
 
         If you cancelled an entry's future, do not rely on what ``resolve`` reports for that entry's
         seq, because the seq may now belong to another entry. An entry gets its seq when it is
-        queued. If the writer later refuses the entry, the next entry gets the same seq. The future
-        would normally tell you of the refusal, but a cancelled future cannot.
+        queued, but the writer can still refuse it before writing it. The seq of a refused entry is
+        reused for the next entry. The future would normally tell you of the refusal, but a
+        cancelled future cannot.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq

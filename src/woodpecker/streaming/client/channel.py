@@ -375,7 +375,7 @@ class Channel(ChannelAdmin):
             stable: If a Kafka transaction is open, return the position at which consumers pause
                 until the transaction ends. This corresponds to Kafka's last stable offset.
         Raises:
-            InvalidRequest: The channel has several partitions.
+            InvalidRequest: The handle covers several partitions.
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """

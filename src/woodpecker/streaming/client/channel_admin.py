@@ -48,7 +48,7 @@ class ChannelAdmin(QueueAdmin):
         return await self._standing.all()
 
     async def lag(self, cursor: str, *, count_for_s: float = 5.0) -> Lag:
-        """Measure the backlog of a subscription by reading it.
+        """Measure the backlog of a subscription by counting its unacknowledged messages.
 
         Args:
             cursor: The name of the subscription.

@@ -151,7 +151,8 @@ class StreamingClient:
         Args:
             name: The name of the channel.
             exist_ok: If the channel exists, open it and leave its options unchanged.
-            retention_age_s: The age from which messages may be removed. None sets no age limit.
+            retention_age_s: Messages older than this may be removed. With None, there is no age
+                limit.
             attributes: Free-form text to store with the channel.
             partitions: The number of partitions, which are spread over the service's logs. Messages
                 with the same key go to the same partition, and each partition keeps its order.

@@ -132,7 +132,7 @@ class Message:
     def partition(self) -> int:
         """The partition that the message came from.
 
-        The exception is a handle to a single partition, whose messages always report 0. For
+        If you read the message through a handle to a single partition, this is always 0. For
         example, a message that you read through a handle to ``orders:3`` reports 0, not 3.
         """
         try:

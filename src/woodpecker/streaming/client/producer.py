@@ -271,7 +271,8 @@ class Producer:
             keep_alive_s: The leader aborts the transaction if it gets no heartbeat for this long.
                 The range is 1 to 60.
         Raises:
-            InvalidRequest: ``keep_alive_s`` is out of range, or the channel has several partitions.
+            InvalidRequest: ``keep_alive_s`` is out of range, or this producer writes to several
+                partitions. Open the producer on one ``Channel.partition``.
         """
         return Transaction(self, keep_alive_s)
 

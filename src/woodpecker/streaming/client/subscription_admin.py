@@ -70,7 +70,9 @@ class Lag:
     """The backlog of a subscription, or the result of ``Channel.count``.
 
     Attributes:
-        messages: The number of messages that are not acknowledged yet.
+        messages: The number of messages that the subscription has not acknowledged yet. For
+            ``Channel.count``, it is the number of messages from ``start`` to the end of the
+            channel.
         bytes: The size of their payloads.
         seconds: The age of the oldest one, or 0 if there is none.
         is_exact: False if counting ran out of time, so that the backlog may be larger.

@@ -282,7 +282,7 @@ class Subscription:
         """The position below which everything is acknowledged. The next consumer starts there.
 
         Raises:
-            InvalidRequest: The channel has several partitions.
+            InvalidRequest: The subscription covers several partitions.
         """
         return self._opened[0].done
 
@@ -304,7 +304,7 @@ class Subscription:
         acknowledge meanwhile.
 
         Raises:
-            InvalidRequest: The channel has several partitions.
+            InvalidRequest: The subscription covers several partitions.
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
