@@ -30,7 +30,7 @@ def test_the_page_has_every_error_with_its_exit_code() -> None:
 def test_the_page_says_of_retries_what_the_error_says(row: tuple[str, ...]) -> None:
     _, code, effect, retry, _ = row
     assert effect in {"no", "perhaps", "see `outcome`"}
-    assert retry in ({"yes"} if ERRORS[code].retryable else {"no", "look first"})
+    assert retry in ({"yes"} if ERRORS[code].retryable else {"no", "check first"})
 
 
 def test_clients_in_other_languages_find_every_class_of_refusals() -> None:

@@ -232,7 +232,7 @@ class Channel(Shown):
 
     @property
     def attributes(self) -> dict[str, str]:
-        """The free-form text that is stored with the channel."""
+        """Your own keys and values, as stored with the channel."""
         return self._inner.attributes
 
     @property

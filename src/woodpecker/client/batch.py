@@ -121,7 +121,7 @@ class Batch:
     def columns(self) -> list[CallerColumn]:
         """The ``column`` data of every append call that has entries in this batch.
 
-        No payload is decoded.
+        Reading this property does not require decoding the entries' payloads.
         """
         base = self._block.header.base_seq
         return [

@@ -73,7 +73,7 @@ class Client:
         Args:
             name: The name of the log.
             exist_ok: If the log exists, open it and leave its options unchanged.
-            attributes: Free-form text to store with the log.
+            attributes: Your own keys and values to store with the log, as strings.
             options: Log options such as ``mode``, ``compression`` and ``retention_age_s``.
                 ``woodpecker docs logs`` lists them all.
         Raises:

@@ -47,7 +47,7 @@ class Description:
         storages: The URLs at which the log has stored segments.
         cursors: The cursors with their lag.
         options: The log's options.
-        attributes: The free-form text that is stored with the log.
+        attributes: Your own keys and values, as stored with the log.
         losses: The losses that were accepted with ``Log.recover``.
         created_at_ms: The time of creation, in milliseconds since 1970.
     """

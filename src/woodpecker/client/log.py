@@ -126,7 +126,8 @@ class Log:
                 that time.
             end: Where to stop, exclusive. It is a seq, a datetime, or ``"tail"``, which is where
                 the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
-            follow: Wait for new entries until ``end`` is reached or the log has ended.
+            follow: Wait for new entries until the reader reaches ``end``, or the log is ended
+                permanently with ``Log.end``.
         Raises:
             InvalidRequest: ``start`` or ``end`` is invalid. For the errors that can occur during
                 iteration, see ``BatchReader``.
@@ -251,7 +252,7 @@ class Log:
 
         Args:
             storage: The URL at which new segments are stored. The metadata does not move.
-            attributes: Free-form text that replaces all of the log's attributes.
+            attributes: Your own keys and values. They replace all those that the log had.
             options: Log options, as in ``Client.create_log``.
         Raises:
             InvalidRequest: An option is unknown or invalid, or the storage cannot be used.

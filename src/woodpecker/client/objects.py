@@ -60,7 +60,7 @@ class LogObjects:
         self._storages: tuple[str, ...] = ()  # as last read; a log's storages are only added to
 
     async def current_storage(self) -> int:
-        """Return the number of the storage that receives the log's new segments.
+        """Return the number that identifies the storage location of the log's new segments.
 
         A storage is a URL at which the log keeps data. The first one has the number 0, and
         ``Log.alter(storage=...)`` can add others.

@@ -41,7 +41,7 @@ class VerifyReport:
             previous one, so the digest also covers all earlier blocks.
         entries, blocks, bytes, segments: How many of each were checked.
         first_seq, next_seq: The range that was checked. ``next_seq`` is exclusive.
-        repaired: The store's keys (paths) of the objects that were repaired.
+        repaired: The paths of the repaired objects within the store.
     """
 
     digest: str

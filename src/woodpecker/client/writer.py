@@ -36,8 +36,8 @@ class LogWriter(WriterControl):
 
     If an entry fails while it is being written, the writer ends and you need a new one. The writer
     stays usable if it refuses an entry before writing it. It refuses an entry if the entry is too
-    large, ``expect_seq`` does not match, the disk is full, or the writer's queue of pending entries
-    is full.
+    large, ``expect_seq`` does not match, or the disk is full. If the writer's queue of pending
+    entries is full, ``submit`` refuses the entry, whereas ``append`` waits for room.
 
     Attributes:
         name: The name of the log.

@@ -119,11 +119,10 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        If you cancelled an entry's future, do not rely on what ``resolve`` reports for that entry's
-        seq, because the seq may now belong to another entry. An entry gets its seq when it is
-        queued, but the writer can still refuse it before writing it. The seq of a refused entry is
-        reused for the next entry. The future would normally tell you of the refusal, but a
-        cancelled future cannot.
+        The writer can refuse an entry that is already queued and has a seq. It then gives that seq
+        to the next entry, and reports the refusal through the refused entry's future. If you
+        cancelled that future, you miss the refusal. So do not rely on what ``resolve`` reports for
+        an entry whose future you cancelled, because its seq may now belong to another entry.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq

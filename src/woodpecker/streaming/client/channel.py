@@ -57,7 +57,7 @@ class Channel(ChannelAdmin):
 
     Attributes:
         name: The name of the channel.
-        attributes: The free-form text that is stored with the channel.
+        attributes: Your own keys and values, as stored with the channel.
         retention_age_s: How long messages are kept, or None if there is no limit.
         partitions: The number of partitions when the handle was opened.
     """
@@ -129,8 +129,9 @@ class Channel(ChannelAdmin):
         """Return a producer for this channel, to use in ``async with``.
 
         Args:
-            name: A name for the producer. Opening it fences any earlier producer with that name and
-                aborts that producer's open transactions. A producer without a name fences nobody.
+            name: A name for the producer. Opening a named producer fences any earlier producer with
+                the same name, and aborts the earlier producer's open transactions. A producer
+                without a name fences nobody.
         """
         if self._parts:
             names = [name and f"{name}:{number}" for number in range(self.partitions)]
@@ -367,7 +368,7 @@ class Channel(ChannelAdmin):
         return Subscription(self._env, lane, self._info, cursor, begin, kept)
 
     async def read_point(self, *, stable: bool = False) -> Position:
-        """Return the position up to which you must read to see every acknowledged message.
+        """Return how far you must read to see every message that the server has acknowledged.
 
         It covers all messages, from any producer, that were acknowledged before this call.
 

@@ -153,7 +153,7 @@ class StreamingClient:
             exist_ok: If the channel exists, open it and leave its options unchanged.
             retention_age_s: Messages older than this may be removed. With None, there is no age
                 limit.
-            attributes: Free-form text to store with the channel.
+            attributes: Your own keys and values to store with the channel, as strings.
             partitions: The number of partitions, which are spread over the service's logs. Messages
                 with the same key go to the same partition, and each partition keeps its order.
                 ``alter_channel`` can add more.
@@ -204,8 +204,9 @@ class StreamingClient:
 
         This is much faster than calling ``create_channel`` in a loop, and has the same options and
         errors. All names are validated before any channel is created. If the call fails for any
-        reason other than an invalid name, even with ``Unavailable``, some of the channels may
-        exist. Repeat the call with ``exist_ok=True``.
+        reason other than an invalid name, some of the channels may have been created. This is also
+        true of ``Unavailable``, which usually means that nothing changed. Repeat the call with
+        ``exist_ok=True``.
         """
         if isinstance(names, str):
             raise InvalidRequest(f"names={names!r}: give several names, or call create_channel")

@@ -161,8 +161,8 @@ class Producer:
     ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
         """Send one message, and return its position once it is durable.
 
-        If the queue is full, the call waits for room. If the call is cancelled, the message may
-        still be written, and the producer stays usable.
+        If the producer's queue of pending messages is full, the call waits for room. If the call is
+        cancelled, the message may still be written, and the producer stays usable.
 
         Args:
             payload: Up to 64 MiB of bytes, or a ``Message``. A payload above 4 MiB is sent in
@@ -174,11 +174,12 @@ class Producer:
         Raises:
             InvalidRequest: The message is invalid.
             NotFound: The channel was deleted.
-            NotWritten, Overloaded: The message was retried for ``timeout_s`` and was not written.
+            NotWritten, Overloaded: The message was not written, although it was retried until the
+                client's ``timeout_s`` ran out.
             OutcomeUnknown, ProducerExpired: The message may have been written, and the producer has
                 ended.
-            Fenced: A newer producer has the same name, and this one has ended. ``outcome`` tells
-                what is known about the message.
+            Fenced: This producer has ended, because a newer one has the same name. The error's
+                attribute ``outcome`` tells what is known about the message.
             Closed: The producer is not open.
         """
         message = self.message(payload, key, properties, type)
@@ -203,8 +204,8 @@ class Producer:
         """Send messages atomically, and return their consecutive positions once they are durable.
 
         The batch may hold up to 16 MiB and 100,000 messages. In a channel with several partitions,
-        they must all have the same key. An ephemeral batch returns an empty list. Errors and
-        cancellation work as in ``send``.
+        all messages of the batch must have the same key. An ephemeral batch returns an empty list.
+        Errors and cancellation work as in ``send``.
         """
         batch = as_items(messages)
         session = self.session

@@ -49,8 +49,8 @@ class SharedSubscription:
     """One worker of a shared subscription, and an async iterator over its share of the messages.
 
     Use the result of ``Channel.subscribe(name, shared=True)`` in ``async with``. Each message goes
-    to one worker at a time. It is delivered again unless that worker acknowledges, rejects or
-    extends it within ``ack_wait_s``.
+    to one worker at a time. The message is delivered again unless, within ``ack_wait_s``, that
+    worker acknowledges it, rejects it or asks for more time with ``extend``.
 
     ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. These calls return at
     once, and the client sends them to the leader within milliseconds. ``flush`` and ``close`` wait
