@@ -86,7 +86,8 @@ class Cursor:
             Conflict: The stored data differs from ``expect``. Call ``refresh`` to load it.
             InvalidRequest: The position is beyond the tail, or the data is too large.
             NotFound: The cursor or the log was deleted.
-            Fenced: Another consumer attached to the cursor after this handle was opened.
+            Fenced: Another consumer has called ``attach`` on the cursor since this handle was
+                opened.
             OutOfRange: The position was trimmed or is about to be. The cursor is unchanged.
             OutcomeUnknown, Unavailable: The store did not answer. It is safe to repeat the call.
         """

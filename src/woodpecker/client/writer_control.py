@@ -38,9 +38,9 @@ class WriterControl:
         """Open a session for another producer id on this writer, and return the producer's epoch.
 
         The call returns once the session is durable. Pass the id and the epoch to ``append_many``.
-        The producer's ``sequence`` numbers continue from its last batch. Each call increases the
-        producer's epoch. From then on, the writer refuses batches that the producer sends with an
-        older epoch.
+        The producer's ``sequence`` numbers continue from its last batch. Each call of
+        ``grant_producer`` increases the producer's epoch. From then on, the writer refuses batches
+        that the producer sends with an older epoch.
         """
         controls, epoch = self._sessions.grant(producer)
         await self._append_controls(controls)
@@ -119,15 +119,16 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        The writer can refuse an entry that is already queued and has a seq. It then gives that seq
-        to the next entry, and reports the refusal through the refused entry's future. If you
-        cancelled that future, you miss the refusal. So do not rely on what ``resolve`` reports for
-        an entry whose future you cancelled, because its seq may now belong to another entry.
+        Do not rely on what ``resolve`` reports for an entry if you cancelled the future that
+        ``submit`` returned for it. The entry's seq may now belong to another entry: the writer can
+        refuse an entry that is already queued, and then gives its seq to the next one. The refusal
+        is reported through the future, so you miss it if the future was cancelled.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq
-            itself if the entry is in the log, and a ``NotWritten`` if it never will be. While the
-            segment is still open, the result is an ``OutcomeUnknown``. In that case, open a new
+            itself if the entry is in the log, and a ``NotWritten`` if it never will be. If the
+                segment that this writer was writing is still open, the result is an
+                ``OutcomeUnknown``. In that case, open a new
             writer, and then call ``resolve`` on the old one again.
         Raises:
             Unavailable, NotFound: The outcome cannot be determined at the moment.

@@ -36,8 +36,9 @@ class Standalone:
                 channel = await client.create_channel("orders", exist_ok=True)
 
     Only one process at a time runs the service of a store. If a second process starts the service,
-    its calls wait until the first has stopped, and it then continues where the first left off. A
-    cluster can later take over the store, and a ``Standalone`` can take over from a cluster.
+    calls in that process wait until the first process has stopped. The second process then
+    continues where the first left off. A cluster can later take over the store, and a
+    ``Standalone`` can take over from a cluster.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:

@@ -204,9 +204,9 @@ class StreamingClient:
 
         This is much faster than calling ``create_channel`` in a loop, and has the same options and
         errors. All names are validated before any channel is created. If the call fails for any
-        reason other than an invalid name, some of the channels may have been created. This is also
-        true of ``Unavailable``, which usually means that nothing changed. Repeat the call with
-        ``exist_ok=True``.
+        reason other than an invalid name, some of the channels may have been created. That includes
+        ``Unavailable``, although in most other calls this error means that nothing changed. Repeat
+        the call with ``exist_ok=True``.
         """
         if isinstance(names, str):
             raise InvalidRequest(f"names={names!r}: give several names, or call create_channel")

@@ -273,7 +273,8 @@ class Producer:
                 The range is 1 to 60.
         Raises:
             InvalidRequest: ``keep_alive_s`` is out of range, or this producer writes to several
-                partitions. Open the producer on one ``Channel.partition``.
+                partitions. To get a producer for one partition, call
+                ``channel.partition(number).producer()``.
         """
         return Transaction(self, keep_alive_s)
 
