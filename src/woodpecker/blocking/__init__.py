@@ -14,10 +14,10 @@ Each client runs one event loop in a background thread, which all its handles sh
 threads may use a client and its handles, but only one thread at a time may iterate over a reader or
 an ordinary subscription.
 
-A ``KeyboardInterrupt`` cancels the waiting call, with the same effects as a cancellation in
-asyncio. If it interrupts an iterator from ``read`` or ``consume``, that iterator is closed, so
-resume with a new one. This differs from asyncio, where an iterator from ``consume`` stays usable
-after a cancellation. A subscription stays usable after a ``KeyboardInterrupt``.
+A ``KeyboardInterrupt`` cancels the waiting call. The effects are those of a cancellation in
+asyncio, except that an iterator from ``consume`` does not stay usable. An interrupted iterator from
+``read`` or ``consume`` is closed, so resume with a new one. A subscription stays usable after a
+``KeyboardInterrupt``.
 
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
 that future, including ``Overloaded``. Do not change a mutable payload until the future is done.

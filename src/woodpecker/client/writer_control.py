@@ -119,17 +119,14 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        Do not rely on what ``resolve`` reports for an entry if you cancelled the future that
-        ``submit`` returned for it. The entry's seq may now belong to another entry: the writer can
-        refuse an entry that is already queued, and then gives its seq to the next one. The refusal
-        is reported through the future, so you miss it if the future was cancelled.
+        The result is unreliable for an entry whose future you cancelled. Without that future, you
+        cannot know whether the writer refused the entry and reused its seq for the next one.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq
             itself if the entry is in the log, and a ``NotWritten`` if it never will be. If the
-                segment that this writer was writing is still open, the result is an
-                ``OutcomeUnknown``. In that case, open a new
-            writer, and then call ``resolve`` on the old one again.
+            segment that this writer was writing is still open, the result is an ``OutcomeUnknown``.
+            In that case, open a new writer, and then call ``resolve`` on the old one again.
         Raises:
             Unavailable, NotFound: The outcome cannot be determined at the moment.
         """

@@ -229,7 +229,7 @@ class Channel(ChannelAdmin):
         unknown_fields: OnUnknownField = "error",
         infer_rows: int | None = None,
     ) -> ArrowStream:
-        """Return the messages of all partitions as a table for any Arrow consumer.
+        """Return the messages of all partitions as a table for any library that reads Arrow.
 
         ``start``, ``end`` and ``where`` work as in ``consume``, but a table never waits. It ends at
         the current tail, or before an open Kafka transaction. ``Log.to_arrow`` describes the other

@@ -14,8 +14,8 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 class Compaction:
     """The settings of a compacted channel, as in ``compact=Compaction(max_lag_ms=3_600_000)``.
 
-    If a field is None, the channel keeps its current value for that setting, or uses the default if
-    it has none.
+    If a field is None, the channel keeps its current value for that setting. If the channel has no
+    value yet, the default applies.
 
     Attributes:
         min_lag_ms: A message is not removed until its replacement is this old. The default is 0.

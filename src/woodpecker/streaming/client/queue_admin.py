@@ -71,8 +71,8 @@ class QueueAdmin:
             dead_letters: The channel to read the dead letters from. The default is the
                 subscription's current dead-letter channel.
         Raises:
-            InvalidRequest: There is no dead-letter channel, this channel is compacted, or this
-                handle does not cover all partitions.
+            InvalidRequest: There is no dead-letter channel, the channel to which the dead letters
+                would return is compacted, or this handle does not cover all partitions.
             Fenced: Another redrive of this subscription has started.
         """
         first = self._infos[0]
