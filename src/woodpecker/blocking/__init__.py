@@ -14,10 +14,9 @@ Each client runs one event loop in a background thread, which all its handles sh
 threads may use a client and its handles, but only one thread at a time may iterate over a reader or
 an ordinary subscription.
 
-A ``KeyboardInterrupt`` cancels the waiting call. The effects are those of a cancellation in
-asyncio, except that an iterator from ``consume`` does not stay usable. An interrupted iterator from
-``read`` or ``consume`` is closed, so resume with a new one. A subscription stays usable after a
-``KeyboardInterrupt``.
+A ``KeyboardInterrupt`` cancels the waiting call. An interrupted iterator from ``read`` or
+``consume`` is closed, so resume with a new one. In all other respects, the effects are those of a
+cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt``.
 
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
 that future, including ``Overloaded``. Do not change a mutable payload until the future is done.
@@ -257,7 +256,7 @@ class Log(Shown):
 
     @property
     def objects(self) -> LogObjects:
-        """Your own objects, such as checkpoints, that are stored and deleted with the log."""
+        """Named blobs of your own, such as checkpoints, that are stored and deleted with the log."""
         return LogObjects(self._inner.objects, self._portal)
 
     def open_writer(

@@ -75,8 +75,9 @@ class Cursor:
     ) -> None:
         """Durably record that all entries below ``position`` have been processed.
 
-        If the call is cancelled, the position may still be stored. If you were moving the cursor
-        back, it may then point to entries that have been trimmed in the meantime.
+        If the call is cancelled, the position may still be stored. If the cancelled call was moving
+        the cursor back, the cursor may end up pointing to entries that were trimmed in the
+        meantime.
 
         Args:
             position: The next seq to read. It may be lower than before, to read entries again.

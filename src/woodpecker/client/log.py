@@ -92,8 +92,8 @@ class Log:
         """End the log permanently, and return the seq after its last entry.
 
         This fences the current writer. New writers get ``LogEnded``, and readers that follow the
-        log stop at its end. Ending a log twice is not an error. The other errors are those of
-        ``open_writer``.
+        log stop at its end. The call raises the same errors as ``open_writer``, except that ending
+        a log twice is not an error.
         """
         try:
             writer = await self.open_writer()
@@ -212,7 +212,7 @@ class Log:
 
     @property
     def objects(self) -> LogObjects:
-        """Your own objects, such as checkpoints, that are stored and deleted with the log."""
+        """Named blobs of your own, such as checkpoints, that are stored and deleted with the log."""
         return self._objects
 
     # --- care ---

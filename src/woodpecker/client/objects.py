@@ -101,7 +101,8 @@ class LogObjects:
         searches all of the log's storages, because the object may have moved. For example,
         restoring a backup puts every object into storage 0.
 
-        The first call on a ``Log`` handle may need one more request, to look up the log's storages.
+        The first time that you call this method through a given ``Log`` handle, it may need one
+        more request, to look up the log's storages.
 
         Raises:
             NotFound: The object does not exist.

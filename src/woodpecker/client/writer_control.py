@@ -119,8 +119,9 @@ class WriterControl:
     async def resolve(self) -> dict[int, int | NotWritten | OutcomeUnknown]:
         """Find out what happened to the entries whose outcome is unknown. This fences nobody.
 
-        The result is unreliable for an entry whose future you cancelled. Without that future, you
-        cannot know whether the writer refused the entry and reused its seq for the next one.
+        Results are reported by seq, so they are unreliable for an entry whose future you cancelled.
+        The writer may have refused that entry and given its seq to the next one, and only the
+        future would have told you so.
 
         Returns:
             A dict with a result for each seq whose outcome was unknown. The result is the seq

@@ -218,9 +218,9 @@ class SharedSubscription:
 
         Args:
             max_messages: The largest number of messages to return.
-            timeout_s: Return an empty list after this time. None waits without a limit. If the
-                worker is not prefetching, a timeout below 50 ms is treated as 50 ms, so that the
-                leader has time to answer.
+            timeout_s: Return an empty list after this time. None waits without a limit. Whenever
+                the worker is fetching no messages ahead, a timeout below 50 ms is treated as 50 ms,
+                so that the leader has time to answer.
         """
         check_count("max_messages", 0 if max_messages is None else max_messages, 1, PREFETCH_MAX)
         if timeout_s is not None:
