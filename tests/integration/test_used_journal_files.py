@@ -10,7 +10,7 @@ import pytest
 from tests.integration.released_kit import released_env
 from tests.unit.logstore.node_kit import NAME, Writer
 
-from woodpecker.codec.messages import Appended
+from woodpecker.codec.messages import Appended, RefusedReply
 from woodpecker.core import spares
 from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS
 from woodpecker.logstore import disk_files
@@ -62,7 +62,13 @@ class Used:
 
     async def append(self, size_bytes):
         self.blocks.append(self.writer.pack(size_bytes))
-        answer, _ = await self.writer.append(self.node, self.blocks[-1])
+        # The node refuses blocks until it has prepared its next file, so retry as a writer does.
+        async with asyncio.timeout(20):
+            while True:
+                answer, _ = await self.writer.append(self.node, self.blocks[-1])
+                if not (isinstance(answer, RefusedReply) and answer.code == "overloaded"):
+                    break
+                await asyncio.sleep(0.02)
         assert isinstance(answer, Appended)
 
     def crashed(self, current=None):
