@@ -35,10 +35,9 @@ class Standalone:
             async with service.connect() as client:
                 channel = await client.create_channel("orders", exist_ok=True)
 
-    Only one process at a time runs the service of a store. If a second process starts the service,
-    calls in that process wait until the first process has stopped. The second process then
-    continues where the first left off. A cluster can later take over the store, and a
-    ``Standalone`` can take over from a cluster.
+    Run the service of a store in only one process at a time. After that process has stopped,
+    another can start the service and continue where the first left off. A cluster can later take
+    over the store, and a ``Standalone`` can take over from a cluster.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:
