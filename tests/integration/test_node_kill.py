@@ -59,6 +59,9 @@ async def victim(path: Path, first: int) -> None:
     for segment in range(first, first + 10_000):
         writer = remade(node.identity.incarnation, segment, segment)
         blocks = [writer.pack(size_of(segment, number)) for number in range(6)]
+        # The node would refuse these blocks if it had not prepared its next file yet.
+        while not node.upkeep.admits(len(blocks) * max(SIZES)):
+            await asyncio.sleep(0.001)
         for number, future in enumerate([writer.append(node, block) for block in blocks]):
             answer, _ = await future
             assert answer == Appended(number=number), answer
