@@ -64,7 +64,8 @@ def test_every_page_is_fit_for_everybody(browser: Browser, service: Serving, pat
     with watched(browser, bypass_csp=True) as page:
         _open(page, service, path)
         for scheme, width in (("light", 1280), ("dark", 360)):
-            page.emulate_media(color_scheme=scheme)
+            # Without transitions, axe cannot measure a colour that is halfway between the schemes.
+            page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
             page.set_viewport_size({"width": width, "height": 800})
             found = Axe().run(page).response["violations"]
             serious = [each for each in found if each["impact"] in {"serious", "critical"}]
