@@ -10,6 +10,7 @@ import pytest
 from woodpecker.cli.dev import layout as dev_layout
 from woodpecker.cli.dev.layout import Wanted, lay_out
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.testing.servers import process
 
 
 @pytest.fixture
@@ -121,3 +122,8 @@ def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     file.touch()
     with pytest.raises(InvalidRequest, match="file cannot be made"), dev_layout.held(file):
         pass
+
+
+def test_its_ports_are_not_those_that_the_test_servers_get(place: Path) -> None:
+    layout = lay_out(place, Wanted(nodes=9))
+    assert set(layout.ports).isdisjoint(process._PORTS)

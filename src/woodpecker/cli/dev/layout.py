@@ -226,8 +226,10 @@ def _require_programs(*, etcd: bool, s3: bool) -> None:
 
 def _free_port(layout: Layout, *, beside: int = 0) -> int:
     taken, runtime = set(layout.ports), SystemRuntime()
+    # A port stays unbound until its server starts, and woodpecker.testing hands out the even ones.
+    odd = PORTS[1::2]
     for _ in range(1000):
-        port = PORTS[int(runtime.random() * len(PORTS))]
+        port = odd[int(runtime.random() * len(odd))]
         if taken.isdisjoint({port, port + beside}) and all(map(_is_free, {port, port + beside})):
             return port
     raise Unavailable("no free port on the loopback interface: end other servers and try again")
