@@ -13,7 +13,12 @@ pytestmark = pytest.mark.integration
 
 CERTIFICATES, SETTINGS, START, ADD_USER, AS_USER = blocks("docs/security.md", "sh")
 
-UNTIL_KNOWN = "until woodpecker channel list > /dev/null 2>&1; do sleep 0.3; done"
+UNTIL_KNOWN = """
+for member in 127.0.0.1 127.0.0.2 127.0.0.3; do
+    export WOODPECKER_STREAMING_ADDRESS=$member:7300
+    until woodpecker channel list > /dev/null 2>&1; do sleep 0.3; done
+done
+"""
 
 
 def _run_aloud(shell: Shell, block: str) -> None:
