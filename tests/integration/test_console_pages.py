@@ -64,7 +64,7 @@ def test_every_page_is_fit_for_everybody(browser: Browser, service: Serving, pat
     with watched(browser, bypass_csp=True) as page:
         _open(page, service, path)
         for scheme, width in (("light", 1280), ("dark", 360)):
-            # Without transitions, axe cannot measure a colour that is halfway between the schemes.
+            # Turn transitions off, or axe may measure a colour that is still changing.
             page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
             page.set_viewport_size({"width": width, "height": 800})
             found = Axe().run(page).response["violations"]
