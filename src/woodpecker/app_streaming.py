@@ -1,7 +1,8 @@
 """The former place of ``woodpecker.app.streaming``. Released programs may import from here."""
 
 from woodpecker.app.streaming import addresses_of, connect, make_dialer, service_addresses
-from woodpecker.server.roles.streaming import Process, Ready
+from woodpecker.server.roles.streaming import Ready
+from woodpecker.server.roles.streaming_process import Process
 from woodpecker.server.roles.streaming_settings import ProcessSettings, make_settings
 
 __all__ = [

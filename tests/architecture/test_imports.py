@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -117,6 +118,16 @@ def test_pure_code_imports_nothing_impure() -> None:
     }
     assert wrong
     assert not {name: banned for name, banned in wrong.items() if banned}
+
+
+def test_no_modules_import_each_other() -> None:
+    """Imports for typing and imports inside functions count too."""
+    public = {"woodpecker", "woodpecker.blocking", "woodpecker.streaming"}
+    graph = {module.name: module.imports() - public - {module.name} for module in modules()}
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        pytest.fail(" is imported by ".join(error.args[1]))
 
 
 def test_adapters_do_not_import_each_other() -> None:

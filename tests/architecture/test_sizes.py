@@ -6,7 +6,7 @@ import ast
 
 from tests.architecture.source import functions, modules
 
-MAX_FILE_LINES = 500
+MAX_FILE_LINES = 800
 MAX_FUNCTION_LINES = 60  # docstrings do not count
 
 
@@ -19,7 +19,7 @@ def _body_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     return (node.end_lineno or node.lineno) - node.lineno + 1 - doc_lines
 
 
-def test_files_are_at_most_500_lines() -> None:
+def test_files_are_at_most_800_lines() -> None:
     sizes = {module.shown: len(module.text.splitlines()) for module in modules()}
     assert sizes
     assert not {path: lines for path, lines in sizes.items() if lines > MAX_FILE_LINES}

@@ -36,11 +36,7 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import (
     frames,
-    meter_requests,
-    queue_requests,
     requests,
-    share_requests,
-    txn_requests,
     work_frames,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
@@ -234,7 +230,7 @@ def of_queue(kind, **fields):
 
     async def make(service):
         name = service.fresh("q")
-        create = of_channel(queue_requests.CreateQueue, name=name, **NEW_QUEUE)
+        create = of_channel(requests.CreateQueue, name=name, **NEW_QUEUE)
         await call(service, "member", create(service))
         return of_channel(kind, name=name, **fields)(service)
 
@@ -261,11 +257,11 @@ GRPC = {
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),
     "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="c"))),
-    "ListQueues": (READ, of_queue(queue_requests.ListQueues, locate=True)),
-    "ResetQueue": (READ, of_queue(queue_requests.ResetQueue)),
-    "RemoveQueue": (READ, of_queue(queue_requests.RemoveQueue)),
-    "CreateQueue": (NO_USER, of_queue(queue_requests.CreateQueue, **NEW_QUEUE)),
-    "ChangeQueue": (NO_USER, of_queue(queue_requests.ChangeQueue, max_deliveries=3)),
+    "ListQueues": (READ, of_queue(requests.ListQueues, locate=True)),
+    "ResetQueue": (READ, of_queue(requests.ResetQueue)),
+    "RemoveQueue": (READ, of_queue(requests.RemoveQueue)),
+    "CreateQueue": (NO_USER, of_queue(requests.CreateQueue, **NEW_QUEUE)),
+    "ChangeQueue": (NO_USER, of_queue(requests.ChangeQueue, max_deliveries=3)),
     "Broadcast": (WRITE, unary(broadcast)),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (
@@ -288,17 +284,17 @@ GRPC = {
     "Assign": (NO_USER, fixed(requests.Assign(log="none", log_id="none", **LIFE))),
     "Release": (NO_USER, fixed(requests.Release(**LIFE))),
     "Roll": (NO_USER, fixed(requests.Roll(pchannel="p0"))),
-    "VerifyTxn": (NO_USER, fixed(txn_requests.VerifyTxn(**OF_TXN, epoch=0, participants=[]))),
-    "FindTxn": (NO_USER, fixed(txn_requests.FindTxn(**OF_TXN, number=1))),
+    "VerifyTxn": (NO_USER, fixed(requests.VerifyTxn(**OF_TXN, epoch=0, participants=[]))),
+    "FindTxn": (NO_USER, fixed(requests.FindTxn(**OF_TXN, number=1))),
     "WriteTxnMarkers": (
         NO_USER,
-        fixed(txn_requests.WriteTxnMarkers(pchannel="p0", producer=1, number=1, is_commit=False)),
+        fixed(requests.WriteTxnMarkers(pchannel="p0", producer=1, number=1, is_commit=False)),
     ),
     "ConfigureShareGroup": (
         NO_USER,
-        fixed(share_requests.ConfigureShareGroup(pchannel="p0", group="g")),
+        fixed(requests.ConfigureShareGroup(pchannel="p0", group="g")),
     ),
-    "ListEnds": (NO_USER, fixed(meter_requests.ListEnds(pchannel="p0"))),
+    "ListEnds": (NO_USER, fixed(requests.ListEnds(pchannel="p0"))),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }
 

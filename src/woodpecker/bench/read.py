@@ -10,12 +10,11 @@ from pathlib import Path
 from woodpecker.arrow import require_pyarrow
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice
+from woodpecker.bench.filled_log import filled
 from woodpecker.bench.pairs import Pairs, Plan, measure
-from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.raw_file import forget_cache, read_files
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.background import BackgroundWorker
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest
@@ -62,23 +61,6 @@ async def _table_rows(target: Target, wanted: ReadPlan, say: Say) -> list[Row]:
     from woodpecker.bench import tables  # noqa: PLC0415  it imports pyarrow
 
     return await tables.run(target, wanted.pairs, wanted.volume_bytes, say)
-
-
-async def filled(
-    target: Target, client: Client, size: int, volume_bytes: int, name: str = ""
-) -> Log:
-    """A log of sealed segments."""
-    name = name or f"bench-{size}"
-    log = await target.create_log(client, name)
-    payloads = Payloads(size)
-    batch = max(1, (1 << 20) // size)
-    async with await log.open_writer() as writer:
-        for _ in range(max(1, volume_bytes // (batch * size))):
-            await writer.append_many(payloads.take(batch))
-    report = await BackgroundWorker(client.environment).run_once(name)
-    for error in report.errors.values():
-        raise error
-    return log
 
 
 async def _sealed_parts(client: Client, log: Log) -> dict[str, int]:

@@ -18,9 +18,10 @@ import pyarrow as pa
 from woodpecker.app import client as logs
 from woodpecker.app import streaming
 from woodpecker.arrow.stream import ArrowStream
-from woodpecker.bench import kafka, read
+from woodpecker.bench import kafka
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, total
+from woodpecker.bench.filled_log import filled
 from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.processes import HOST, child_environment, end, end_with_parent, free_port
 from woodpecker.bench.report import Row
@@ -47,7 +48,7 @@ async def run(target: Target, pairs: int, volume_bytes: int, say: Say) -> list[R
     plan = Plan(pairs=pairs, seconds=0)
     say("a log into Arrow")
     async with target.connect(background=False) as client:
-        log = await read.filled(target, client, ENTRY_BYTES, volume_bytes, name="bench-table")
+        log = await filled(target, client, ENTRY_BYTES, volume_bytes, name="bench-table")
         count = await log.tail()
         stop = min(count, LOG_ROWS)
         ours = log.to_arrow(end=stop)

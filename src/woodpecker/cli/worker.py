@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from woodpecker.cli.common.child import serve_as_child
-from woodpecker.server.roles.streaming import Process
+from woodpecker.server.roles.streaming_process import Process
 from woodpecker.server.roles.workers import decode_settings
 
 if __name__ == "__main__":

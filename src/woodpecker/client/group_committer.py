@@ -12,23 +12,23 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
 from woodpecker.client.queue import Pending, Queue, Result
-from woodpecker.client.queue_growth import QueueGrowth
 from woodpecker.client.room import RoomLine
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
 from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
-from woodpecker.client.writer_errors import error_of_stranded, error_of_unsent, leaves_doubt
-from woodpecker.client.writer_metrics import WriterMetrics
 from woodpecker.codec.block import Block, BlockHeader, PackedBlock
 from woodpecker.core.batcher import may_cut
-from woodpecker.core.ids import NO_BLOCK
+from woodpecker.core.ids import NO_BLOCK, Kind
 from woodpecker.core.lone_append import LoneStreak
 from woodpecker.core.manifest import End
+from woodpecker.core.options import is_chosen
 from woodpecker.core.timestamps import raised
-from woodpecker.errors import Closed, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
+from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS
+from woodpecker.errors import Closed, Fenced, LogEnded, NotWritten, OutcomeUnknown, WoodpeckerError
+from woodpecker.host.memory import Loan
 from woodpecker.observability.base import SILENT
-from woodpecker.observability.names import Counter, Event
+from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.segments.base import SegmentWriter
 
 BLOCK_OVERHEAD_BYTES = 8192  # header and padding of one more block
@@ -482,3 +482,110 @@ class GroupCommitter:
         except WoodpeckerError as error:
             # All entries are durable, and the next opener will close the segment.
             self.end(error)
+
+
+class QueueGrowth:
+    """Adds memory from the process's budget to the queue of a log in mode ``object``.
+
+    A ``queue_max_bytes`` that the user has chosen stays as it is, and then bounds the window.
+
+    Attributes:
+        is_on: whether ``acknowledged`` needs to be called.
+        extra_bytes: the queue holds at least this much more than ``queue_max_bytes``.
+    """
+
+    def __init__(self, queue: Queue, chain: SegmentChain) -> None:
+        self.is_on = False
+        self.extra_bytes = 0
+        self._queue = queue
+        self._chain = chain
+        self._loan = Loan()
+
+    def take_options(self) -> None:
+        """Apply the log's options at the start of a segment."""
+        chain, was_on = self._chain, self.is_on
+        self.is_on = chain.kind is Kind.OBJECT and not is_chosen(chain.options, "queue_max_bytes")
+        if not (was_on and self.is_on):
+            self.extra_bytes = self._loan.resize(0)
+            self._queue.max_bytes = chain.options.queue_max_bytes
+
+    def acknowledged(self, freed_bytes: int) -> None:
+        """Follow the window, after a block has freed ``freed_bytes`` of the queue."""
+        queue, segment = self._queue, self._chain.current
+        is_idle = not queue.taken_bytes
+        slots = 0 if segment is None or is_idle else segment.slots
+        self.extra_bytes = self._loan.resize(max(0, slots - USUAL_SLOTS) * REQUEST_BYTES)
+        # Space that was promised to an append must stay free, so the queue shrinks only by what
+        # has just left it.
+        least_bytes = 0 if is_idle else queue.max_bytes - freed_bytes
+        queue.max_bytes = max(self._chain.options.queue_max_bytes + self.extra_bytes, least_bytes)
+
+    def stop(self) -> None:
+        """Give the memory back, because the writer has ended."""
+        self.is_on = False
+        self.extra_bytes = self._loan.resize(0)
+
+
+class WriterMetrics:
+    """Reports to the client's observer. A writer without an observer has no such object."""
+
+    def __init__(self, env: Environment) -> None:
+        self._observer = env.observer
+        self._levels = env.levels
+        self._open_writers = self._queue_bytes = -1
+        self._in_flight = (-1, "")
+
+    def count_block(
+        self, kind: str, header: BlockHeader, payload_bytes: int, latency_ms: float
+    ) -> None:
+        """Count a block that has become durable."""
+        observer = self._observer
+        observer.count(Counter.APPENDS, header.count, kind=kind)
+        observer.count(Counter.APPENDED_BYTES, payload_bytes, kind=kind)
+        observer.count(Counter.BLOCKS, kind=kind)
+        observer.count(Counter.BLOCK_BYTES, header.size_bytes, kind=kind)
+        observer.observe(Histogram.BLOCK_SIZE, header.size_bytes, kind=kind)
+        observer.observe(Histogram.APPEND_LATENCY, latency_ms, kind=kind)
+
+    def show_levels(self, kind: str, open_writers: int, queue_bytes: int, in_flight: int) -> None:
+        """Report this writer's share of each gauge, if it has changed."""
+        if open_writers != self._open_writers:
+            self._open_writers = open_writers
+            self._levels.put(self, Gauge.OPEN_WRITERS, open_writers)
+        if queue_bytes != self._queue_bytes:
+            self._queue_bytes = queue_bytes
+            self._levels.put(self, Gauge.QUEUE_BYTES, queue_bytes)
+        if (in_flight, kind) != self._in_flight:
+            self._in_flight = (in_flight, kind)
+            self._levels.put(self, Gauge.IN_FLIGHT_BLOCKS, in_flight, kind=kind)
+
+
+def error_of_unsent(name: str, cause: WoodpeckerError) -> WoodpeckerError:
+    """Build the error for an entry that was still unsent when ``cause`` ended the writer."""
+    if isinstance(cause, Fenced):
+        return Fenced(str(cause), outcome="not_written")
+    if isinstance(cause, (LogEnded, Closed)):
+        return cause
+    error = NotWritten(
+        f"log {name!r}: not sent, because this writer has ended: {cause}; open a new writer"
+    )
+    error.retryable = False  # a retry on this writer can never succeed
+    return error
+
+
+def error_of_stranded(cause: WoodpeckerError) -> WoodpeckerError:
+    """Build the error for an entry that was sent to a segment that may not be closed."""
+    if isinstance(cause, Fenced):
+        return Fenced(str(cause), outcome="unknown")
+    if isinstance(cause, OutcomeUnknown):
+        return cause
+    return OutcomeUnknown(
+        f"{cause}; call writer.resolve() to find out whether the entries that were sent were written"
+    )
+
+
+def leaves_doubt(cause: WoodpeckerError) -> bool:
+    """Whether entries that failed with ``cause`` may be in the log all the same."""
+    return isinstance(cause, OutcomeUnknown) or (
+        isinstance(cause, Fenced) and cause.outcome == "unknown"
+    )

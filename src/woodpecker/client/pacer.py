@@ -8,15 +8,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.core.costs import due_ms, paid_until, spaced_until
 from woodpecker.core.ids import Kind
 from woodpecker.runtime.runtime import Runtime
-
-if TYPE_CHECKING:
-    from woodpecker.client.writer import LogWriter
 
 
 class Pacer:
@@ -99,8 +95,3 @@ class Pacer:
     def _ring(self) -> None:
         self._timer = None
         self._on_due()
-
-
-def pacer_of(writer: LogWriter) -> Pacer:
-    """Return a writer's pacer, which is not part of the writer's public interface."""
-    return writer._committer.pacer  # noqa: SLF001  the two modules belong together

@@ -7,12 +7,12 @@ which changes of the manifest are allowed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
+from typing import Any
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
-from woodpecker.client.ownership import OwnershipCheck
 from woodpecker.client.takeover import TakenOver
 from woodpecker.codec.block import PackedBlock, pack, pack_one
 from woodpecker.core.batcher import Draft
@@ -24,6 +24,8 @@ from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
 from woodpecker.segments.prefetch import closing
 
@@ -483,3 +485,37 @@ class SegmentChain:
                 if segment.id == segment_id:
                     return segment
         return None
+
+
+class OwnershipCheck:
+    """Runs ``owns`` once for all callers that arrive before it starts. Use it on one event loop."""
+
+    def __init__(self, runtime: Runtime, owns: Callable[[], Coroutine[Any, Any, bool]]) -> None:
+        self._runtime = runtime
+        self._owns = owns
+        self._read: asyncio.Task[bool] | None = None
+        self._is_closed = False
+
+    async def ask(self) -> bool:
+        """Return the result of a read that starts after this call, even after ``close``."""
+        under_way = self._read
+        if under_way is not None and not under_way.done():
+            await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
+        if not self._is_closed:
+            if self._read is under_way:
+                self._read = self._runtime.spawn(self._owns(), "still_owner")
+                self._read.add_done_callback(mark_error_seen)
+            assert self._read is not None
+            try:
+                return await asyncio.shield(self._read)
+            except asyncio.CancelledError:
+                caller = asyncio.current_task()
+                if not self._is_closed or (caller is not None and caller.cancelling()):
+                    raise
+        # Closing cancels the shared read, and nothing would cancel one that starts afterwards.
+        return await self._owns()
+
+    async def close(self) -> None:
+        """Cancel the shared read. From now on, each caller reads in its own task."""
+        self._is_closed = True
+        await cancel_and_wait(self._read)

@@ -5,9 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import InFlight, register_at
+from woodpecker.client.queue import Queue
+from woodpecker.client.segment_chain import SegmentChain
+from woodpecker.client.sessions import Sessions
+from woodpecker.core.manifest import End
 from woodpecker.core.register import Register
 from woodpecker.core.segment_life import (
     Effect,
@@ -25,12 +30,33 @@ from woodpecker.errors import Closed, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.observability import names
 from woodpecker.segments.base import Recovered
 
-if TYPE_CHECKING:
-    from woodpecker.client.group_committer import GroupCommitter
-
 RETRY_MS = 500  # between attempts while a store is unreachable
 AGE_LOOK_MS = 1_000  # minimum interval between checks of a segment's age
 STRANDED_MS = 5_000  # how long blocks may stay in flight once the next segment is ready
+
+
+class BlockSender(Protocol):
+    """What the roller uses of its ``GroupCommitter``, which documents each member."""
+
+    name: str
+    env: Environment
+    loop: asyncio.AbstractEventLoop
+    chain: SegmentChain
+    queue: Queue
+    sessions: Sessions
+    error: WoodpeckerError | None
+
+    def kick(self) -> None: ...
+    async def drain(self) -> None: ...
+    def settle(self) -> None: ...
+    def strand(self) -> Sequence[InFlight]: ...
+    def settle_stranded(
+        self, blocks: Sequence[InFlight], end: End | None, time_us: int
+    ) -> None: ...
+    def fail_stranded(self, blocks: Sequence[InFlight], cause: WoodpeckerError) -> None: ...
+    def refuse_waiting(self, error: NotWritten) -> None: ...
+    def broken(self, error: BaseException) -> WoodpeckerError: ...
+    def end(self, cause: WoodpeckerError) -> None: ...
 
 
 class SegmentRoller:
@@ -40,7 +66,7 @@ class SegmentRoller:
     ``GroupCommitter`` keeps sending blocks meanwhile, unless ``is_stopped`` is set.
     """
 
-    def __init__(self, committer: GroupCommitter) -> None:
+    def __init__(self, committer: BlockSender) -> None:
         self.is_stopped = False
         self._committer = committer
         self._chain = committer.chain

@@ -15,9 +15,16 @@ from typing import Any
 
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
-from woodpecker.client.group_committer import GroupCommitter
+from woodpecker.client.group_committer import GroupCommitter, QueueGrowth
 from woodpecker.client.lone_append import LoneAppender
-from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Result, as_payload, columns_of, cost_of
+from woodpecker.client.pacer import Pacer
+from woodpecker.client.queue import (
+    ENTRY_OVERHEAD_BYTES,
+    Result,
+    as_payload,
+    columns_of,
+    cost_of,
+)
 from woodpecker.client.takeover import TakenOver
 from woodpecker.client.writer_control import WriterControl
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers
@@ -357,3 +364,13 @@ class LogWriter(WriterControl):
             await self._committer.room.enter(size_bytes)
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
+
+
+def growth_of(writer: LogWriter) -> QueueGrowth:
+    """Return the growth of a writer's queue, which is not part of the writer's public interface."""
+    return writer._committer.growth  # noqa: SLF001  this is the class's own module
+
+
+def pacer_of(writer: LogWriter) -> Pacer:
+    """Return a writer's pacer, which is not part of the writer's public interface."""
+    return writer._committer.pacer  # noqa: SLF001  this is the class's own module

@@ -9,13 +9,11 @@ from typing import Protocol
 from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import Coordinator
 from woodpecker.kafka.limit_log import LimitLog
-from woodpecker.kafka.ports import Groups, Partitions, Topics
+from woodpecker.kafka.ports import Groups, Partitions, Queues, Topics, Transactions
 from woodpecker.kafka.session import Session
 from woodpecker.kafka.share_coordinator import ShareStates
-from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
-from woodpecker.kafka.txn_ports import Transactions
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer

@@ -9,6 +9,7 @@ NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is t
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,13 +19,21 @@ from msgspec import Struct
 
 from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.kafka.catch_up import CatchUpPace
-from woodpecker.kafka.share_ports import ShareLog
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
+from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation, Group
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
+from woodpecker.streaming.core.queue_records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
+from woodpecker.streaming.core.spans import Range
+from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
+from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_participant import Verified
+from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.requests import ShareGroupSettings
 
 __all__ = [
     "NAME_RULE",
@@ -54,6 +63,9 @@ NAME_RULE = (
     "and does not begin with '.' or '-'"
 )
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+
+Guard = Callable[[], None]
+"""Is called in the step that writes, and may raise to prevent the write."""
 
 
 def is_name(name: str) -> bool:
@@ -100,7 +112,7 @@ class Refused(Exception):
         self.message = message
 
 
-# ---------------------------------------------------------------------------------------- topics
+# --- Topics ---
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -178,7 +190,7 @@ class Topics(Protocol):
         """
 
 
-# ------------------------------------------------------------------------------------ partitions
+# --- Partitions ---
 
 
 @dataclass(slots=True)
@@ -418,7 +430,24 @@ class Partitions(Protocol):
         """
 
 
-# ---------------------------------------------------------------------------------------- groups
+# --- Groups ---
+
+
+class ShareLog(Protocol):
+    """Stores the share groups that belong to one log. It is a part of ``GroupLog``."""
+
+    @property
+    def share_groups(self) -> Mapping[str, ShareGroup]:
+        """The share groups as written so far."""
+
+    async def allow_shares(self) -> None:
+        """Return when the log accepts their records. Raises: Refused."""
+
+    async def record_shares(self, records: Sequence[ShareRecord]) -> None:
+        """Store changes after ``allow_shares``. They are applied before anything is awaited."""
+
+    def check_ownership(self) -> None:
+        """Make a leader that was replaced find that out soon."""
 
 
 class GroupLog(ShareLog, Protocol):
@@ -494,4 +523,190 @@ class Groups(Protocol):
 
         The callback loads the groups and starts their timers. Return a function that stops the
         calls.
+        """
+
+
+# --- Transactions ---
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerState:
+    """Describes an idempotent producer in one partition.
+
+    Attributes:
+        last_ms: When its last batch arrived.
+        open_offset: The first offset of its open transaction there, or -1.
+    """
+
+    producer: int
+    epoch: int
+    last_sequence: int
+    last_ms: int
+    open_offset: int
+
+
+class Transactions(Protocol):
+    """Coordinates the transactional ids whose logs this member leads, and checks writes.
+
+    Changes are durable when a method returns. Methods can raise Refused with
+    NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
+    Those that take a ``Holder`` can also raise INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING,
+    INVALID_TXN_STATE and CONCURRENT_TRANSACTIONS.
+    """
+
+    async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
+        """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
+
+    async def locate(self, topic: str, index: int) -> Participant:
+        """Return a partition as a participant. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+
+    async def locate_group(self, group: str) -> Participant:
+        """Return a consumer group as a participant."""
+
+    async def add(self, who: Holder, participants: Sequence[Participant], guard: Guard) -> None:
+        """Add participants to the open transaction, or open one."""
+
+    async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
+        """Commit or abort. Return when the markers are durable, or after two seconds."""
+
+    async def verify(
+        self, who: Holder, partitions: Sequence[tuple[str, int]]
+    ) -> Mapping[int, Verified | Refusal]:
+        """Check with the coordinator those of the partitions that need it [C68].
+
+        Return its answer by vcid. This raises nothing, and ignores partitions that are not led here.
+        """
+
+    async def commit_offsets(
+        self, who: Holder, group: str, offsets: Mapping[int, Committed], guard: Guard
+    ) -> None:
+        """Commit offsets by vcid in the open transaction, if the group is coordinated here."""
+
+    async def rows(self) -> Mapping[str, TransactionalId]:
+        """Return the rows of all transactional ids that this member coordinates."""
+
+    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | Refused | None]:
+        """Return for each id its row, None if it has none, or why this member cannot tell."""
+
+    async def producers(
+        self, partitions: Sequence[tuple[str, int]]
+    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | Refused]:
+        """Return for each partition its producers, or why this member cannot tell."""
+
+    async def abort_in(
+        self, topic: str, index: int, producer: tuple[int, int], check: Callable[[str], None]
+    ) -> str:
+        """Abort the whole transaction that a producer id and epoch have open in a partition.
+
+        ``check`` gets the transactional id first, and may raise. Return that id.
+
+        Raises:
+            Refused: INVALID_TXN_STATE if none is open, or if it has committed.
+        """
+
+
+# --- Share groups ---
+# A share group reads each partition through the queue that has the group's name.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueProgress:
+    """Has a queue's first unfinished offset, and counts its unfinished offsets and its workers."""
+
+    start: int
+    lag: int
+    workers: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Taken:
+    """Has record batches, and those of their offsets that are locked for the client, in order."""
+
+    records: Sequence[Part]
+    acquired: Sequence[AcquiredRecords]
+
+
+class SharedPartition(Protocol):
+    """Holds the locks of one share session in one partition, during one term of its leader.
+
+    Attributes:
+        ended: Why it can no longer be used, or None.
+    """
+
+    topic: str
+    ended: Refused | None
+
+    @property
+    def lock_ms(self) -> int:
+        """How long a message stays locked."""
+
+    @property
+    def held(self) -> int:
+        """The number of messages that the client has locked."""
+
+    def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
+        """Lock up to so many messages, now or when they come.
+
+        ``on_change`` gets the number and size of new messages, or zeros if the partition has ended.
+        """
+
+    def withdraw(self) -> None:
+        """Lock no more messages."""
+
+    def take(self, *, whole_batches: bool) -> Taken | None:
+        """Return the messages that were locked since the last call, if there are any.
+
+        With ``whole_batches``, the rest of the last record batch is locked too.
+        """
+
+    def settle(
+        self, dispositions: Mapping[Disposition, Sequence[Range]]
+    ) -> asyncio.Future[Refused | None]:
+        """Apply all acknowledgements or none. The future has None once they are durable.
+
+        Raises:
+            Refused: INVALID_RECORD_STATE if the client lacks a lock, or the reason in ``ended``.
+        """
+
+    def close(self) -> None:
+        """Return all messages that the client holds."""
+
+
+class Queues(Protocol):
+    """Manages the settings and queues of share groups, whichever members lead their logs.
+
+    Every method can raise Refused. ``vcid`` is that of the topic's partition 0, so that a topic
+    that was recreated meanwhile is reported as UNKNOWN_TOPIC_OR_PARTITION.
+    """
+
+    async def configure(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
+        """Change the group's settings, if there are changes, and return them all."""
+
+    async def open(
+        self,
+        group: str,
+        topic: str,
+        vcid: int,
+        starts: Mapping[int, int],
+        settings: Mapping[str, str],
+    ) -> None:
+        """Create the queues that are missing, and apply ``settings`` to all of them.
+
+        Args:
+            starts: Where a new queue begins in each partition: EARLIEST, LATEST or at a time.
+        """
+
+    async def progress(self, group: str, topic: str, vcid: int) -> Mapping[int, QueueProgress]:
+        """Describe the group's queues in a topic, by the index of their partition."""
+
+    async def reset(self, group: str, topic: str, vcid: int, offsets: Mapping[int, int]) -> None:
+        """Let queues begin again at an offset, and create those that are missing."""
+
+    async def delete(self, group: str, topic: str, vcid: int) -> None:
+        """Delete the group's queues in a topic."""
+
+    async def attach(self, group: str, topic: str, index: int, vcid: int) -> SharedPartition:
+        """Become a worker of the group's queue in a partition that this member leads.
+
+        Here ``vcid`` is that of the partition itself.
         """

@@ -10,8 +10,7 @@ from weakref import WeakKeyDictionary
 
 from woodpecker.kafka.groups.share import as_consumers, starts_of
 from woodpecker.kafka.groups.values import Group
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.share_ports import Queues, ShareLog
+from woodpecker.kafka.ports import Queues, Refused, ShareLog
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.share_ports import SharedPartition
+from woodpecker.kafka.ports import Refused, SharedPartition
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.queue_records import Disposition

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import heapq
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -33,7 +34,6 @@ from woodpecker.core.proofs import Proof
 from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.logstore.base import Holder
 from woodpecker.logstore.objects import ObjectDesk
-from woodpecker.logstore.schedule import Schedule
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.names import Counter, Event
 from woodpecker.runtime.retry import delay_ms
@@ -473,3 +473,39 @@ class NodeMaintenance:
 
     def _now_ms(self) -> float:
         return self._env.runtime.monotonic_ms()
+
+
+class Schedule:
+    """Each name at most once; the earlier time counts. Times in milliseconds of any one clock."""
+
+    def __init__(self) -> None:
+        self._due_ms: dict[str, float] = {}
+        self._heap: list[tuple[float, str]] = []  # with entries that do not count any more
+
+    def __len__(self) -> int:
+        return len(self._due_ms)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._due_ms
+
+    def put(self, name: str, due_ms: float) -> None:
+        """``name`` is due at that time, if not earlier."""
+        known = self._due_ms.get(name)
+        if known is None or due_ms < known:
+            self._due_ms[name] = due_ms
+            heapq.heappush(self._heap, (due_ms, name))
+
+    def next_ms(self) -> float | None:
+        """When the first name is due."""
+        while self._heap and self._due_ms.get(self._heap[0][1]) != self._heap[0][0]:
+            heapq.heappop(self._heap)
+        return self._heap[0][0] if self._heap else None
+
+    def pop(self, now_ms: float) -> str | None:
+        """Take the name that has been due for longest, if any is."""
+        first_ms = self.next_ms()
+        if first_ms is None or first_ms > now_ms:
+            return None
+        _, name = heapq.heappop(self._heap)
+        del self._due_ms[name]
+        return name

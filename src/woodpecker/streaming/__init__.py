@@ -16,13 +16,12 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.client.policy import Compaction
-    from woodpecker.streaming.client.producer import Producer
+    from woodpecker.streaming.client.producer import Producer, Transaction
     from woodpecker.streaming.client.queue_state import QueueState
     from woodpecker.streaming.client.redrive import Redrive
     from woodpecker.streaming.client.shared import SharedSubscription
     from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions import Subscription
-    from woodpecker.streaming.client.transactions import Transaction
     from woodpecker.streaming.client.trimming import ChannelTrim
     from woodpecker.streaming.client.worker import SharedMessage
     from woodpecker.streaming.core.values import Position, Where
@@ -73,7 +72,7 @@ _HOMES = {
     "SubscriptionState": "woodpecker.streaming.client.subscription_admin",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
-    "Transaction": "woodpecker.streaming.client.transactions",
+    "Transaction": "woodpecker.streaming.client.producer",
     "Where": "woodpecker.streaming.core.values",
     "connect": "woodpecker.app.streaming",
 }

@@ -11,11 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from woodpecker.streaming import (
     frames,
-    meter_requests,
-    queue_requests,
     requests,
-    share_requests,
-    txn_requests,
     work_frames,
 )
 from woodpecker.streaming.requests import Request
@@ -130,22 +126,22 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ListCursors,
     requests.DeleteCursor,
     requests.GetCommitted,
-    queue_requests.ListQueues,
-    queue_requests.CreateQueue,
-    queue_requests.ChangeQueue,
-    queue_requests.ResetQueue,
-    queue_requests.RemoveQueue,
+    requests.ListQueues,
+    requests.CreateQueue,
+    requests.ChangeQueue,
+    requests.ResetQueue,
+    requests.RemoveQueue,
 )
 MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Assign,
     requests.Release,
     requests.AppendControl,
     requests.Roll,
-    txn_requests.VerifyTxn,
-    txn_requests.WriteTxnMarkers,
-    txn_requests.FindTxn,
-    share_requests.ConfigureShareGroup,
-    meter_requests.ListEnds,
+    requests.VerifyTxn,
+    requests.WriteTxnMarkers,
+    requests.FindTxn,
+    requests.ConfigureShareGroup,
+    requests.ListEnds,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

@@ -22,7 +22,7 @@ class Request(Generic[Reply_co]):
     __slots__ = ()
 
 
-# ------------------------------------------------------------------------- HandlerService, unary
+# --- HandlerService, unary ---
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -199,7 +199,7 @@ class ControlWritten:
     position: Position
 
 
-# ------------------------------------------------------------------------- ManagerService
+# --- ManagerService ---
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -445,7 +445,7 @@ class Reached:
     leads: bool = False
 
 
-# ------------------------------------------------------------------------- BroadcastService
+# --- BroadcastService ---
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -496,3 +496,237 @@ class BroadcastList:
     """Broadcasts by id."""
 
     broadcasts: Sequence[BroadcastInfo]
+
+
+# --- Work queues ---
+# Each request goes to the leader of ``pchannel`` and concerns one partition. It can be refused
+# with MOVED, GONE, LATER or UNAVAILABLE, and may be repeated.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueReport:
+    """The settings and the state of one queue, as in ``QueueSettings`` and ``QueueDescription``.
+
+    Attributes:
+        trouble: why the rejected messages cannot be sent to the dead-letter channel, or "".
+        done: the position of the first unfinished message, or else of the end. Only with ``locate``.
+        closed: the bounds of the ranges of offsets above ``first`` that are finished or rejected,
+            in order. Only with ``locate`` and a name.
+    """
+
+    name: str
+    ack_wait_ms: int
+    max_deliveries: int
+    dead_letters: str
+    is_ordered: bool
+    is_committed: bool
+    holds: bool
+    first: int
+    end: int
+    waiting: int
+    running: int
+    delayed: int
+    rejected: int
+    dead: int
+    workers: int
+    is_at_limit: bool
+    where: Where = ANYTHING
+    trouble: str = ""
+    done: Position | None = None
+    closed: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueReports:
+    """Queues, sorted by name."""
+
+    queues: Sequence[QueueReport]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListQueues(Request[QueueReports]):
+    """Describes the queues of a partition, or only the one with this name if there is one.
+
+    With ``locate``, the leader also reads the first unfinished message of each queue.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str = ""
+    locate: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateQueue(Request[QueueReport]):
+    """Creates the queue of a share group, unless it exists. Only members may ask.
+
+    It begins at ``start``, or at ``offset`` if that is None.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    ack_wait_ms: int
+    max_deliveries: int
+    is_committed: bool
+    start: Start | None = None
+    offset: int = 0
+    dead_letters: str = ""
+    is_ordered: bool = False
+    where: Where = ANYTHING
+    holds: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeQueue(Request[QueueReport]):
+    """Gives a queue those settings of its share group that are not None. Only members may ask.
+
+    It is refused with NOT_FOUND if there is no such queue.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    ack_wait_ms: int | None = None
+    max_deliveries: int | None = None
+    is_committed: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResetQueue(Request[QueueReport]):
+    """Moves a queue to ``start``, or to ``offset`` if that is None. The reply has ``done``."""
+
+    pchannel: str
+    vcid: int
+    name: str
+    start: Start | None = None
+    offset: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveQueue(Request[Done]):
+    """Deletes a queue. It is not an error if there is none of that name."""
+
+    pchannel: str
+    vcid: int
+    name: str
+
+
+QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue
+
+
+# --- Kafka's transactions, between members ---
+# Each request goes to the leader of ``pchannel``. It can be refused with MOVED, LATER or UNAVAILABLE.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TxnVerified:
+    """The number of the open transaction."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VerifyTxn(Request[TxnVerified]):
+    """Asks the coordinator whether participants belong to a producer's open transaction [C68].
+
+    Attributes:
+        participants: the fields of each ``Participant``.
+        prove: whether a positive answer needs a proof of ownership too.
+    """
+
+    pchannel: str
+    transactional_id: str
+    producer: int
+    epoch: int
+    participants: Sequence[tuple[str, str, int]]
+    prove: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteTxnMarkers(Request[Done]):
+    """Ends a transaction in channels and groups of one log. The markers are durable on return."""
+
+    pchannel: str
+    producer: int
+    number: int
+    is_commit: bool
+    vcids: Sequence[int] = ()
+    groups: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TxnFound:
+    """Whether the transaction is open or awaits its markers."""
+
+    is_unfinished: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FindTxn(Request[TxnFound]):
+    """Asks the coordinator about a transaction that is still open at a participant [C74].
+
+    With ``aborts``, the coordinator first aborts it as a timeout would, unless it is decided.
+    """
+
+    pchannel: str
+    transactional_id: str
+    producer: int
+    number: int
+    aborts: bool = False
+
+
+TxnRequest = VerifyTxn | WriteTxnMarkers | FindTxn
+
+
+# --- Kafka's groups, between members ---
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShareGroupSettings:
+    """The settings that a group was given, and the vcid of partition 0 of each of its topics."""
+
+    settings: tuple[tuple[str, str], ...] = ()
+    vcids: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigureShareGroup(Request[ShareGroupSettings]):
+    """Changes a group's settings, or only reads them. Clients send that to any broker.
+
+    Attributes:
+        without: The settings that return to their defaults.
+    """
+
+    pchannel: str
+    group: str
+    settings: tuple[tuple[str, str], ...] = ()
+    without: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionEnds:
+    """Channels of one log in the order of their vcids, as columns of equal length.
+
+    Attributes:
+        starts: the offset below which each channel is known to keep nothing.
+        ends: the offset of each channel's next message.
+        more: whether further channels follow.
+    """
+
+    vcids: Sequence[int] = ()
+    topics: Sequence[str] = ()
+    starts: Sequence[int] = ()
+    ends: Sequence[int] = ()
+    more: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListEnds(Request[PartitionEnds]):
+    """Lists the channels with a vcid above ``after``.
+
+    The leader answers from memory without proving that it still leads, so the request is free.
+    """
+
+    pchannel: str
+    after: int = 0

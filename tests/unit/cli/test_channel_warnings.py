@@ -8,14 +8,13 @@ import pytest
 from tests.unit.kafka.service_kit import a_service
 
 from woodpecker.cli.channel import message_output, sender
-from woodpecker.cli.channel.produce import Form
-from woodpecker.cli.common.formats import Shape
+from woodpecker.cli.common.formats import MessageFormat, Shape
 from woodpecker.testing.virtual import on_virtual_time
 
 
 async def produce(client, lines, key=None, type=None):
     request = sender.Request(
-        name="c", source=lines, form=Form.JSONL, key_from=None, key=key, type=type,
+        name="c", source=lines, form=MessageFormat.JSONL, key_from=None, key=key, type=type,
         transaction=False, producer=None,
     )  # fmt: skip
     await sender.send_input(client, request)

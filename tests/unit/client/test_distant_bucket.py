@@ -9,8 +9,8 @@ import pytest
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.flood import acknowledged_mb_s, flooding
 from woodpecker.bench.distant.model import run_model
-from woodpecker.client.queue_growth import growth_of
 from woodpecker.client.sealing import seal_log
+from woodpecker.client.writer import growth_of
 from woodpecker.core.window import MOST_WRITING_SLOTS, USUAL_SLOTS
 from woodpecker.errors import Fenced
 from woodpecker.host.memory import WINDOWS

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.unit.client.writing_kit import a_world
 
-from woodpecker.client.pacer import pacer_of
+from woodpecker.client.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -21,7 +21,7 @@ from tests.unit.kafka.txn_kit import (
 from woodpecker.app import backup
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming import txn_requests
+from woodpecker.streaming import requests
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core import groups, users
@@ -178,7 +178,7 @@ async def test_a_replaced_coordinator_gives_no_answer_from_its_outdated_table(qu
             assert error == Error.NOT_COORDINATOR
         else:
             number = (await cluster.fold("p0")).transactional_ids[ID].number
-            find = txn_requests.FindTxn(
+            find = requests.FindTxn(
                 pchannel="p0", transactional_id=ID, producer=producer.id, number=number
             )
             assert (await old.node.transactions.peers.ask("p0", find)).is_unfinished

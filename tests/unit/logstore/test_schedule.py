@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from woodpecker.logstore.schedule import Schedule
+from woodpecker.logstore.maintenance import Schedule
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -15,7 +15,7 @@ import woodpecker as wp
 from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.calls import ask_owner
-from woodpecker.streaming.queue_requests import CreateQueue
+from woodpecker.streaming.requests import CreateQueue
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.formats import MessageFormat
 from woodpecker.cli.common.output import counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.sources import one_source
@@ -18,13 +18,6 @@ from woodpecker.errors import InvalidRequest
 if TYPE_CHECKING:
     from woodpecker.cli.channel.sender import Produced, Request
     from woodpecker.streaming.client.client import StreamingClient
-
-
-class Form(StrEnum):
-    """The input format of ``produce``."""
-
-    LINES = "lines"
-    JSONL = "jsonl"
 
 
 Texts = Annotated[
@@ -43,7 +36,7 @@ Delete = Annotated[
     ),
 ]
 InputForm = Annotated[
-    Form,
+    MessageFormat,
     typer.Option(
         "--format",
         help="How to read the input: a message per line, or JSON lines as `consume` prints them.",
@@ -84,7 +77,7 @@ def produce(
         str | None, typer.Argument(metavar="[FILE]", help="The file to read. [default: stdin]")
     ] = None,
     message: Texts = None,
-    form: InputForm = Form.LINES,
+    form: InputForm = MessageFormat.LINES,
     key_from: KeyFrom = None,
     key: Annotated[str | None, typer.Option(metavar="K", help="The key of all messages.")] = None,
     type_: Annotated[
@@ -104,7 +97,7 @@ def produce(
     session: Session = ctx.obj
     session.writable()
     _check_key_options(key, key_from, form)
-    if delete and (key is not None or key_from is not None or type_ or form is Form.JSONL):
+    if delete and (key is not None or key_from is not None or type_ or form is MessageFormat.JSONL):
         raise InvalidRequest(
             "with --delete each line is a key, as in `--delete -m KEY`: leave out --key, "
             "--key-from, --type and --format"
@@ -127,10 +120,10 @@ def produce(
     _print(session, request, with_streaming(session, work))
 
 
-def _check_key_options(key: str | None, key_from: str | None, form: Form) -> None:
+def _check_key_options(key: str | None, key_from: str | None, form: MessageFormat) -> None:
     if key_from is not None and key is not None:
         raise InvalidRequest("--key and --key-from both set the key: leave one of them out")
-    if key_from not in (None, "key") and form is Form.JSONL:
+    if key_from not in (None, "key") and form is MessageFormat.JSONL:
         raise InvalidRequest(
             "--key-from is for documents that are sent as they are, but with --format jsonl each line "
             'gives its key as "key": leave one of them out'

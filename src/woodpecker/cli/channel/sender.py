@@ -9,19 +9,18 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
-from woodpecker.cli.channel.produce import Form
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import Lines
 from woodpecker.cli.common.documents import Document, Documents, documents_in
 from woodpecker.cli.common.feed import Feed
+from woodpecker.cli.common.formats import MessageFormat
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.sources import Source
 from woodpecker.client.entry import Entry
 from woodpecker.errors import Overloaded, WoodpeckerError
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.transactions import Transaction
+from woodpecker.streaming.client.producer import Producer, Transaction
 from woodpecker.streaming.core.values import Position
 
 CHUNK_BYTES = 256 << 10
@@ -35,7 +34,7 @@ class Request:
 
     name: str
     source: Source
-    form: Form
+    form: MessageFormat
     key_from: str | None
     key: bytes | None
     type: str | None
@@ -196,7 +195,7 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> 
 
 
 async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[Message]]:
-    is_plain = request.form is Form.LINES and request.key_from is None
+    is_plain = request.form is MessageFormat.LINES and request.key_from is None
     warned: set[str] = set()
     if feed is None:
         texts = [text for text in request.source if isinstance(text, bytes)]
@@ -225,7 +224,7 @@ def _plain(payload: bytes, request: Request) -> Message:
 
 
 def _message(found: Document, request: Request, warned: set[str]) -> Message:
-    if request.form is Form.JSONL:
+    if request.form is MessageFormat.JSONL:
         message = message_from_json(*found)
         key = request.key or message.key
         type_ = request.type or message.type

@@ -122,7 +122,7 @@ def settings_of(
 
 def _run(settings: ProcessSettings, *, as_json: bool) -> None:
     from woodpecker.cli.common.serving import run_server
-    from woodpecker.server.roles.streaming import Process
+    from woodpecker.server.roles.streaming_process import Process
 
     run_server(partial(Process, settings), partial(say_ready, as_json=as_json))
 

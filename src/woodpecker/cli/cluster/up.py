@@ -27,7 +27,7 @@ from woodpecker.host.home import expanded
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.member import MemberSettings
-    from woodpecker.server.roles.streaming import Process
+    from woodpecker.server.roles.streaming_process import Process
 
 FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
@@ -140,7 +140,7 @@ def up(
 
 def _alone(session: Session, host: str | None, port: int | None) -> Callable[[], Process]:
     """Makes a whole service of one process. Raises: InvalidRequest."""
-    from woodpecker.server.roles.streaming import Process
+    from woodpecker.server.roles.streaming_process import Process
 
     session = session.with_flags({"streaming.node": NODE})
     session = session.with_flags({"streaming.listen": _listen(session.config, host, port)})

@@ -31,3 +31,10 @@ class Output(StrEnum):
     HEX = "hex"
     PARQUET = "parquet"
     ARROW = "arrow"
+
+
+class MessageFormat(StrEnum):
+    """The input format of ``produce``."""
+
+    LINES = "lines"
+    JSONL = "jsonl"

@@ -12,7 +12,6 @@ from typing import Annotated
 import typer
 
 from woodpecker.cli.common.commands import Group
-from woodpecker.cli.dev import bench_options as options
 from woodpecker.cli.dev.bench_run import (
     Run,
     measure,
@@ -29,6 +28,102 @@ app = Group(
     "of the disk or bucket below it.",
 )
 
+Quick = Annotated[
+    bool, typer.Option("--quick", help="Finish in less than a minute, with less exact results.")
+]
+Pairs = Annotated[
+    int | None,
+    typer.Option(min=1, help="How many times to measure Woodpecker and the limit in turn."),
+]
+EntryRates = Annotated[
+    list[float] | None,
+    typer.Option(metavar="N", help="Offer this many entries per second (open loop)."),
+]
+MessageRates = Annotated[
+    list[float] | None,
+    typer.Option(metavar="N", help="Offer this many messages per second (open loop)."),
+]
+Transactions = Annotated[
+    bool,
+    typer.Option(
+        "--transactions", help="Measure transaction commits instead, including on a distant bucket."
+    ),
+]
+Modes = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="many|submit",
+        help="How entries are written: in batches with append_many, or one by one with submit.",
+    ),
+]
+InFlight = Annotated[
+    list[int] | None,
+    typer.Option(metavar="N", help="The number of tasks that append concurrently."),
+]
+Seconds = Annotated[
+    float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
+]
+Keep = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        metavar="BYTES",
+        help="Seal segments and trim the log to this size during the run.",
+    ),
+]
+TotalRate = Annotated[
+    float,
+    typer.Option(min=1, help="The entries per second that all writers offer together (open loop)."),
+]
+Unsealed = Annotated[
+    int | None,
+    typer.Option(metavar="BYTES", help="How much unsealed data the killed writer leaves behind."),
+]
+Peers = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="nats|redis|...",
+        help="The system to compare with. Can be repeated. [default: all that are installed]",
+    ),
+]
+Rounds = Annotated[
+    int | None, typer.Option(min=1, help="The number of measurements of each system.")
+]
+Partitions = Annotated[
+    list[int] | None,
+    typer.Option(
+        min=1,
+        metavar="N",
+        help="Send keyed messages through this many partitions to a consumer group instead.",
+    ),
+]
+KafkaClient = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="librdkafka|java", help="The client library for the keyed load. [default: both]"
+    ),
+]
+Bootstrap = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HOST:PORT",
+        help="Run the keyed load against this server. Its topics are not deleted afterwards.",
+    ),
+]
+WithPeer = Annotated[bool, typer.Option(help="Also run the keyed load against Apache Kafka.")]
+Parts = Annotated[
+    list[str] | None,
+    typer.Option(metavar="PART", help="Measure only this part of the table. Can be repeated."),
+]
+Link = Annotated[
+    float | None,
+    typer.Option(min=1, metavar="MB/S", help="The bandwidth to the bucket. [default: no limit]"),
+]
+GuardStore = Annotated[
+    str | None,
+    typer.Option(metavar="DIR", help="The directory to run in. [default: a temporary directory]"),
+]
+
 
 @app.command("append")
 @measuring
@@ -37,16 +132,16 @@ def append(
     size: Annotated[
         list[int] | None, typer.Option(metavar="BYTES", help="The size of an entry.")
     ] = None,
-    mode: options.Modes = None,
-    in_flight: options.InFlight = None,
-    rate: options.EntryRates = None,
-    pairs: options.Pairs = None,
-    seconds: options.Seconds = None,
+    mode: Modes = None,
+    in_flight: InFlight = None,
+    rate: EntryRates = None,
+    pairs: Pairs = None,
+    seconds: Seconds = None,
     background: Annotated[
         bool, typer.Option("--background", help="Seal full segments during the run.")
     ] = False,
-    keep: options.Keep = None,
-    quick: options.Quick = False,
+    keep: Keep = None,
+    quick: Quick = False,
 ) -> None:
     """Measure the throughput and latency of one writer.
 
@@ -85,8 +180,8 @@ def read(
         int | None, typer.Option(metavar="BYTES", help="How much data to write and then read.")
     ] = None,
     tables: Annotated[bool, typer.Option("--tables", help="Measure only to_arrow.")] = False,
-    pairs: options.Pairs = None,
-    quick: options.Quick = False,
+    pairs: Pairs = None,
+    quick: Quick = False,
 ) -> None:
     """Measure how fast sealed segments are read, in each form that readers get."""
     from woodpecker.bench import read as bench
@@ -109,7 +204,7 @@ def read(
 def tail(
     run: Run,
     count: Annotated[int | None, typer.Option(min=1, help="The number of entries.")] = None,
-    quick: options.Quick = False,
+    quick: Quick = False,
 ) -> None:
     """Measure how soon an acknowledged entry reaches a reader that follows the log."""
     from woodpecker.bench import tail as bench
@@ -131,14 +226,14 @@ def mixed(
     catch_ups: Annotated[
         int, typer.Option(min=0, help="The number of readers that read a backlog.")
     ] = 1,
-    rate: options.TotalRate = 2000,
+    rate: TotalRate = 2000,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
     volume: Annotated[
         int | None, typer.Option(metavar="BYTES", help="The size of the backlog.")
     ] = None,
     pairs: Annotated[int | None, typer.Option(min=1, help="The number of measurements.")] = None,
-    seconds: options.Seconds = None,
-    quick: options.Quick = False,
+    seconds: Seconds = None,
+    quick: Quick = False,
 ) -> None:
     """Measure writers, following readers and backlog readers at the same time."""
     from woodpecker.bench import mixed as bench
@@ -160,7 +255,7 @@ def mixed(
 @measuring
 def open_(
     run: Run,
-    volume: options.Unsealed = None,
+    volume: Unsealed = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 16_384,
     flush_every: Annotated[
         int, typer.Option(help="The number of entries per block. 0 writes large blocks.")
@@ -168,7 +263,7 @@ def open_(
     repeats: Annotated[
         int | None, typer.Option(min=1, help="The number of writers to kill.")
     ] = None,
-    quick: options.Quick = False,
+    quick: Quick = False,
 ) -> None:
     """Measure how long it takes to take a log over from a killed writer."""
     from woodpecker.bench import reopen as bench
@@ -190,7 +285,7 @@ def many_logs(
     idle: Annotated[
         float | None, typer.Option(min=0.01, help="How many seconds to measure the idle logs.")
     ] = None,
-    quick: options.Quick = False,
+    quick: Quick = False,
 ) -> None:
     """Measure thousands of open logs, both idle and with one entry per second each."""
     from woodpecker.bench import many_logs as bench
@@ -204,7 +299,7 @@ def many_logs(
 @measuring
 def peers(
     run: Run,
-    peer: options.Peers = None,
+    peer: Peers = None,
     kafka: Annotated[
         str | None,
         typer.Option(metavar="HOST:PORT", help="Use this Kafka broker. [default: start one]"),
@@ -217,10 +312,10 @@ def peers(
         list[int] | None,
         typer.Option(metavar="N", help="The number of tasks that append concurrently."),
     ] = None,
-    rate: options.EntryRates = None,
-    pairs: options.Rounds = None,
-    seconds: options.Seconds = None,
-    quick: options.Quick = False,
+    rate: EntryRates = None,
+    pairs: Rounds = None,
+    seconds: Seconds = None,
+    quick: Quick = False,
 ) -> None:
     """Compare Woodpecker with other log systems on the same payloads and disk.
 
@@ -252,15 +347,15 @@ def kafka(
     size: Annotated[
         list[int] | None, typer.Option(metavar="BYTES", help="The size of a message.")
     ] = None,
-    rate: options.MessageRates = None,
-    partitions: options.Partitions = None,
-    client: options.KafkaClient = None,
-    bootstrap: options.Bootstrap = None,
-    peer: options.WithPeer = True,
-    transactions: options.Transactions = False,
-    pairs: options.Rounds = None,
-    seconds: options.Seconds = None,
-    quick: options.Quick = False,
+    rate: MessageRates = None,
+    partitions: Partitions = None,
+    client: KafkaClient = None,
+    bootstrap: Bootstrap = None,
+    peer: WithPeer = True,
+    transactions: Transactions = False,
+    pairs: Rounds = None,
+    seconds: Seconds = None,
+    quick: Quick = False,
 ) -> None:
     """Compare Woodpecker with Apache Kafka, using Kafka's clients.
 
@@ -307,7 +402,7 @@ def kafka(
 @measuring
 def stream(
     run: Run,
-    rate: options.MessageRates = None,
+    rate: MessageRates = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of a message.")] = 1024,
     nats: Annotated[
         bool, typer.Option(help="Also measure NATS JetStream, if it is installed.")
@@ -315,9 +410,9 @@ def stream(
     channels: Annotated[
         int, typer.Option(min=0, help="At the end, create this many channels on 16 pchannels.")
     ] = 0,
-    pairs: options.Rounds = None,
-    seconds: options.Seconds = None,
-    quick: options.Quick = False,
+    pairs: Rounds = None,
+    seconds: Seconds = None,
+    quick: Quick = False,
 ) -> None:
     """Measure channels from producer to consumer, compared with a plain log and NATS.
 
@@ -347,7 +442,7 @@ def console(
     seconds: Annotated[
         float | None, typer.Option(min=0.01, help="The duration of each part, in seconds.")
     ] = None,
-    quick: options.Quick = False,
+    quick: Quick = False,
 ) -> None:
     """Measure the load that the console puts on a service, with and without viewers."""
     from woodpecker.bench import console as bench
@@ -360,11 +455,11 @@ def console(
 @measuring
 def targets(
     run: Run,
-    pairs: options.Pairs = None,
+    pairs: Pairs = None,
     seconds: Annotated[
         float | None, typer.Option(min=0.01, help="The duration of one measurement, in seconds.")
     ] = None,
-    only: options.Parts = None,
+    only: Parts = None,
     megabytes: Annotated[
         int | None, typer.Option(min=16, help="The size of the backlog for the part catch_up.")
     ] = None,
@@ -401,7 +496,7 @@ def model(
     put_ms: Annotated[
         float, typer.Option(min=1, max=10_000, help="The median latency of a PUT.")
     ] = 100,
-    link: options.Link = None,
+    link: Link = None,
     size: Annotated[
         int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="The size of an entry.")
     ] = 16_384,
@@ -433,7 +528,7 @@ def guard(
     baseline: Annotated[
         Path, typer.Option(metavar="FILE", help="The results of an earlier run with --update.")
     ],
-    store: options.GuardStore = None,
+    store: GuardStore = None,
     update: Annotated[bool, typer.Option("--update", help="Write a new baseline.")] = False,
 ) -> None:
     """Compare performance with a baseline, to detect large regressions.

@@ -9,9 +9,8 @@ from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_er
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused, Topic
+from woodpecker.kafka.ports import QueueProgress, Refused, Topic
 from woodpecker.kafka.share_coordinator import RunningShareGroup
-from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error

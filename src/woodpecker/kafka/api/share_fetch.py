@@ -12,8 +12,7 @@ from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused, Topic
-from woodpecker.kafka.share_ports import Queues, SharedPartition
+from woodpecker.kafka.ports import Queues, Refused, SharedPartition, Topic
 from woodpecker.kafka.share_session import Key, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api

@@ -12,8 +12,7 @@ from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.txn_ports import ProducerState, Transactions
+from woodpecker.kafka.ports import ProducerState, Refused, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access import Right, possible_topic

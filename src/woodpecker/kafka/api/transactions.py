@@ -11,8 +11,7 @@ from woodpecker.kafka.api.login import check, check_group, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.txn_ports import Transactions
+from woodpecker.kafka.ports import Refused, Transactions
 from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse

@@ -12,8 +12,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.share_ports import QueueProgress
+from woodpecker.kafka.ports import QueueProgress, Refused
 from woodpecker.kafka.share_settings import (
     DELIVERY_LIMIT,
     EARLIEST,
@@ -30,15 +29,17 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.queue_records import QueueSettings
 from woodpecker.streaming.core.values import Start, StartForm
-from woodpecker.streaming.queue_requests import (
+from woodpecker.streaming.requests import (
     ChangeQueue,
+    Channel,
+    ConfigureShareGroup,
     CreateQueue,
     ListQueues,
     RemoveQueue,
+    Request,
     ResetQueue,
+    ShareGroupSettings,
 )
-from woodpecker.streaming.requests import Channel, Request
-from woodpecker.streaming.share_requests import ConfigureShareGroup, ShareGroupSettings
 
 PARTITIONS_AT_ONCE = 64
 

@@ -9,8 +9,7 @@ from itertools import chain
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.refusals import refused
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.share_ports import Taken
+from woodpecker.kafka.ports import Refused, Taken
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part

@@ -8,8 +8,7 @@ from contextlib import contextmanager, suppress
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import MOST_KNOWN, LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import Refused
-from woodpecker.kafka.txn_ports import Guard, ProducerState
+from woodpecker.kafka.ports import Guard, ProducerState, Refused
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.fold import Fold

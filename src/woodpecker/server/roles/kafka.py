@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
 
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
@@ -14,21 +14,21 @@ from prometheus_client.registry import Collector
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
-from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
+from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
 from woodpecker.rpc.tls import lasting_context, server_context
 from woodpecker.server.console.origin_check import is_loopback
-from woodpecker.server.process import Process, is_on
+from woodpecker.server.process import Process
 from woodpecker.server.roles.handover import hand_over
 from woodpecker.server.roles.kafka_brokers import BrokerList
+from woodpecker.server.roles.streaming import StreamingRole
+from woodpecker.server.roles.streaming_settings import (
+    DEFAULT,
+    KafkaSettings,
+)
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 
-if TYPE_CHECKING:
-    from woodpecker.server.roles.streaming import StreamingRole
-
-OFF = "off"
-DEFAULT = Listener(host="127.0.0.1", port=9092)
 NO_CERTIFICATES = (
     "Kafka's clients at %s need neither a certificate nor a login, although other clients need a "
     "certificate: whoever reaches that address may read and delete everything. Start with "
@@ -36,48 +36,6 @@ NO_CERTIFICATES = (
 )
 
 _log = logging.getLogger("woodpecker.kafka")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KafkaSettings:
-    """The settings of the Kafka role.
-
-    If ``listeners`` is None, the role listens at ``usual``, provided that this address is free.
-    """
-
-    listeners: tuple[Listener, ...] | None
-    access: Access
-    auto_create: bool = True
-    asks_certificates: bool = False
-    usual: Listener = DEFAULT
-
-
-def make_kafka_settings(
-    values: Mapping[str, Any], access: Access, *, is_alone: bool
-) -> KafkaSettings | None:
-    """Build the role's settings from values by name, or return None if Kafka is not served.
-
-    The names have no table prefix. ``is_alone`` means that the process is the whole service, which
-    serves Kafka by default.
-
-    Raises: InvalidRequest.
-    """
-    text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
-    asks_certificates = "kafka_client_certificates" in values and is_on(
-        values, "kafka_client_certificates"
-    )
-    if asks_certificates and access.tls_ca is None:
-        raise InvalidRequest(
-            "kafka_client_certificates is on: give --tls-ca, the authority that signs those certificates"
-        )
-    if text == OFF or (text is None and not (is_alone and "kafka" in values)):
-        return None
-    return KafkaSettings(
-        listeners=None if text is None else tuple(map(parse_listener, text.split(","))),
-        access=access,
-        auto_create=auto_create,
-        asks_certificates=asks_certificates,
-    )
 
 
 def near(listen: str) -> Listener:

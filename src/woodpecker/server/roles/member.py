@@ -34,7 +34,7 @@ from woodpecker.server.memory import journal_within
 from woodpecker.server.process import ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild
-from woodpecker.server.roles.kafka import DEFAULT, KafkaRole
+from woodpecker.server.roles.kafka import KafkaRole
 from woodpecker.server.roles.streaming import (
     Ready,
     StreamingRole,
@@ -42,7 +42,7 @@ from woodpecker.server.roles.streaming import (
     keyring_of,
     queues_of,
 )
-from woodpecker.server.roles.streaming_settings import ProcessSettings
+from woodpecker.server.roles.streaming_settings import DEFAULT, ProcessSettings
 from woodpecker.server.roles.workers import WorkersRole
 from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.settings import DEFAULTS

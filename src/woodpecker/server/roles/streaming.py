@@ -30,10 +30,8 @@ from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
 from woodpecker.server.named_metrics import NamedCollector
-from woodpecker.server.process import ProcessBase
 from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
-from woodpecker.server.roles.kafka import KafkaRole, near
 from woodpecker.server.roles.kafka_brokers import withdraw
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.roles.streaming_settings import (
@@ -41,7 +39,6 @@ from woodpecker.server.roles.streaming_settings import (
     alone_with,
     with_test_settings,
 )
-from woodpecker.server.roles.workers import WorkersRole
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Routing
@@ -313,47 +310,6 @@ class StreamingRole:
         if self._meters is not None:
             both.register(NamedCollector(self._meters))
         return both
-
-
-class Process(process.Process[Ready]):
-    """The process of ``up``, ``node serve`` and ``coordinator serve``, which has no journal."""
-
-    def __init__(self, settings: ProcessSettings) -> None:
-        node = settings.roles.node
-        base = ProcessBase(
-            area="streaming",
-            title=f"node {node}" if node else "coordinator",
-            store=settings.store,
-            metadata=settings.metadata,
-            buffer=settings.buffer,
-            background=bool(node),
-            http=settings.http,
-            access=settings.access,
-        )
-        self._role = role = StreamingRole(settings)
-        self._has_console = settings.worker == 1
-        roles: list[process.Role] = [role]
-        kafka = None
-        if settings.kafka is not None:
-            kafka = KafkaRole(replace(settings.kafka, usual=near(settings.listen)), role)
-            roles.append(kafka)
-        if node and settings.worker == 1:
-            roles.append(WorkersRole(role, kafka))
-        super().__init__(
-            base, roles, lambda: replace(role.ready, kafka="" if kafka is None else kafka.address)
-        )
-
-    @property
-    def member(self) -> Member | None:
-        """The running member, or None during startup."""
-        return self._role.member
-
-    def _site(self) -> Site | None:
-        return console_of(self, self._role) if self._has_console else None
-
-    def connect(self, address: str) -> StreamingClient:
-        """Return an unopened in-process client of this process."""
-        return self._role.connect(address)
 
 
 async def keyring_of(process: process.Process[Any], access: Access) -> Keyring:

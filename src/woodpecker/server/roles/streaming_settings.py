@@ -13,10 +13,10 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
+from woodpecker.kafka.server import Listener, parse_listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
 from woodpecker.server.console.origin_check import parse_hosts
 from woodpecker.server.process import is_on
-from woodpecker.server.roles.kafka import KafkaSettings, make_kafka_settings
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -33,6 +33,50 @@ STREAM = (
     "max_cost_per_month",
     "metrics_limit",
 )
+OFF = "off"
+DEFAULT = Listener(host="127.0.0.1", port=9092)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KafkaSettings:
+    """The settings of the Kafka role.
+
+    If ``listeners`` is None, the role listens at ``usual``, provided that this address is free.
+    """
+
+    listeners: tuple[Listener, ...] | None
+    access: Access
+    auto_create: bool = True
+    asks_certificates: bool = False
+    usual: Listener = DEFAULT
+
+
+def make_kafka_settings(
+    values: Mapping[str, Any], access: Access, *, is_alone: bool
+) -> KafkaSettings | None:
+    """Build the role's settings from values by name, or return None if Kafka is not served.
+
+    The names have no table prefix. ``is_alone`` means that the process is the whole service, which
+    serves Kafka by default.
+
+    Raises: InvalidRequest.
+    """
+    text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
+    asks_certificates = "kafka_client_certificates" in values and is_on(
+        values, "kafka_client_certificates"
+    )
+    if asks_certificates and access.tls_ca is None:
+        raise InvalidRequest(
+            "kafka_client_certificates is on: give --tls-ca, the authority that signs those certificates"
+        )
+    if text == OFF or (text is None and not (is_alone and "kafka" in values)):
+        return None
+    return KafkaSettings(
+        listeners=None if text is None else tuple(map(parse_listener, text.split(","))),
+        access=access,
+        auto_create=auto_create,
+        asks_certificates=asks_certificates,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

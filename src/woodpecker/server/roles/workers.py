@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -21,8 +21,9 @@ from woodpecker.kafka.server import Listener
 from woodpecker.rpc.credentials import parse_address
 from woodpecker.server.child import Child
 from woodpecker.server.process import Process
-from woodpecker.server.roles.kafka import KafkaRole, KafkaSettings
-from woodpecker.server.roles.streaming_settings import ProcessSettings
+from woodpecker.server.roles.kafka import KafkaRole
+from woodpecker.server.roles.streaming import StreamingRole
+from woodpecker.server.roles.streaming_settings import KafkaSettings, ProcessSettings
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.workers import worker_name
@@ -30,9 +31,6 @@ from woodpecker.streaming.member import Roles
 from woodpecker.streaming.metadata.node_session import forget_workers
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Reach
-
-if TYPE_CHECKING:
-    from woodpecker.server.roles.streaming import StreamingRole
 
 PROGRAM = "woodpecker.cli.worker"
 HIGHEST_PORT = 65_535

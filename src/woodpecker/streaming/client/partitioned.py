@@ -23,10 +23,9 @@ from woodpecker.streaming.client.messages import (
     as_message,
     tell_partition,
 )
-from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.producer import Producer, Transaction
 from woodpecker.streaming.client.session import Session
 from woodpecker.streaming.client.subscriptions import Subscription
-from woodpecker.streaming.client.transactions import Transaction
 from woodpecker.streaming.core.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 

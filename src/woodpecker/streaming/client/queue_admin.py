@@ -15,8 +15,8 @@ from woodpecker.streaming.client.redrive import Redrive, Redriving
 from woodpecker.streaming.client.shared_opening import SharedOptions, open_all
 from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
 from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.queue_requests import QueueReport
 from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import QueueReport
 
 
 class QueueAdmin:

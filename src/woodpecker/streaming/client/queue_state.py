@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from woodpecker.streaming.queue_requests import QueueReport
+from woodpecker.streaming.requests import QueueReport
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

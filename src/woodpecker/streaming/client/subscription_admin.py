@@ -26,12 +26,6 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
-from woodpecker.streaming.queue_requests import (
-    ListQueues,
-    QueueReport,
-    RemoveQueue,
-    ResetQueue,
-)
 from woodpecker.streaming.requests import (
     AppendControl,
     CommitCursor,
@@ -39,7 +33,11 @@ from woodpecker.streaming.requests import (
     DeleteCursor,
     GetReadPoint,
     ListCursors,
+    ListQueues,
     OpenCursor,
+    QueueReport,
+    RemoveQueue,
+    ResetQueue,
 )
 from woodpecker.streaming.requests import Channel as ChannelInfo
 

@@ -13,14 +13,16 @@ from typing import Any
 from woodpecker.core.ids import check_name
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
-from woodpecker.streaming.coordinator.broadcast_quotas import wait_for_quotas
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core import broadcasts
+from woodpecker.streaming.core.access import Rules, quotas_of
 from woodpecker.streaming.core.broadcasts import Deposed, Locks
+from woodpecker.streaming.core.quotas import CHECK_QUOTA, QUOTA
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
@@ -50,6 +52,8 @@ HEALS = (ErrorCode.LATER, ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.UNAVAILA
 GONE = (ErrorCode.GONE, ErrorCode.NOT_FOUND)
 
 _log = logging.getLogger("woodpecker.streaming")
+
+CHECKS_AT_ONCE = 64
 
 
 class _Task:
@@ -498,3 +502,38 @@ def _told(record: BroadcastRecord) -> BroadcastInfo:
 
 def _refused(kind: ErrorCode, message: str) -> Refused:
     return Refused(Refusal(kind=kind, message=message))
+
+
+async def wait_for_quotas(
+    owners: Owners, rules: Rules | None, targets: Sequence[VchannelRecord]
+) -> None:
+    """Wait until the quotas on the rate and the stored bytes let each target be written.
+
+    A broadcast that has begun must reach all its targets, so their leaders cannot refuse it then.
+
+    Raises: Refused: INVALID if a storage quota is full; LATER if the wait takes too long.
+    """
+
+    async def check(target: VchannelRecord) -> None:
+        def make(term: int) -> AppendControl:
+            return AppendControl(
+                pchannel=target.pchannel, term=term, kind=CHECK_QUOTA, vcid=target.vcid
+            )
+
+        try:
+            await owners.call(target.pchannel, make)
+        except Refused as error:
+            if error.refusal.reason == QUOTA:
+                raise
+            # INVALID comes from a leader of an earlier version, which does not know the check.
+            if error.refusal.kind is not ErrorCode.INVALID:
+                text = f"the broadcast to {target.name!r} has not begun: {error}"
+                raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
+
+    if rules is not None and rules.quotas:
+        await in_waves(check, [one for one in targets if _is_limited(rules, one)], CHECKS_AT_ONCE)
+
+
+def _is_limited(rules: Rules, target: VchannelRecord) -> bool:
+    quotas = quotas_of(rules, target.name, target.topic)
+    return any(quota.bytes_s or quota.bytes_kept for _, quota in quotas)

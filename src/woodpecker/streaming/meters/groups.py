@@ -14,9 +14,9 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.meter_requests import ListEnds, PartitionEnds
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.requests import ListEnds, PartitionEnds
 
 LOGS_AT_ONCE = 16
 ANSWER_MS = 2_000

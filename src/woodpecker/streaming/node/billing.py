@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
-from woodpecker.client.pacer import Pacer, pacer_of
+from woodpecker.client.pacer import Pacer
+from woodpecker.client.writer import pacer_of
 from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from woodpecker import Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
-from woodpecker.client.queue_growth import growth_of
+from woodpecker.client.writer import growth_of
 from woodpecker.errors import NotWritten, OutOfRange, WoodpeckerError
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter

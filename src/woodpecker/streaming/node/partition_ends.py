@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.access import possible_topic
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.meter_requests import ListEnds, PartitionEnds
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.requests import ListEnds, PartitionEnds
 
 CHANNELS_A_PAGE = 1_000
 

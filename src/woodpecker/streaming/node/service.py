@@ -23,7 +23,6 @@ from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.node_session import NodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.meter_requests import ListEnds
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
@@ -58,11 +57,14 @@ from woodpecker.streaming.node.unary_requests import (
 )
 from woodpecker.streaming.node.write.produce_stream import Production
 from woodpecker.streaming.ports import Dialer, Stream
-from woodpecker.streaming.queue_requests import QueueRequest
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import (
+    ConfigureShareGroup,
+    ListEnds,
+    QueueRequest,
+    Request,
+    TxnRequest,
+)
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
-from woodpecker.streaming.share_requests import ConfigureShareGroup
-from woodpecker.streaming.txn_requests import TxnRequest
 
 Reply = TypeVar("Reply")
 

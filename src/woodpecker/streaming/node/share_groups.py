@@ -8,7 +8,7 @@ from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup,
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.progress import write_record
 from woodpecker.streaming.node.queues.starting import invalid
-from woodpecker.streaming.share_requests import ConfigureShareGroup, ShareGroupSettings
+from woodpecker.streaming.requests import ConfigureShareGroup, ShareGroupSettings
 
 
 async def configure_share_group(

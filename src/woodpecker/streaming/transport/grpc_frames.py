@@ -8,7 +8,7 @@ there: not set means the default. Columns are handed over whole.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from itertools import chain
 from typing import Any
@@ -21,11 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from woodpecker.core.moved import mover
 from woodpecker.streaming import (
     frames,
-    meter_requests,
-    queue_requests,
     requests,
-    share_requests,
-    txn_requests,
     work_frames,
 )
 from woodpecker.streaming.core import refusals, values
@@ -34,7 +30,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.grpc_bounds import Parser
-from woodpecker.streaming.transport.grpc_payloads import join
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import (
     assignment_pb2,
@@ -61,6 +56,48 @@ JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 _MISSING = object()
 _moved_messages = mover(frames.Messages)
 
+TAG_BITS = 3
+LENGTH_DELIMITED = 2  # wire type
+PAYLOADS = 1  # number of the field in ``Messages``
+
+
+def varint(value: int) -> bytes:
+    """A number as protobuf writes it."""
+    found = bytearray()
+    while value > 127:  # seven bits a byte
+        found.append(value & 127 | 128)
+        value >>= 7
+    found.append(value)
+    return bytes(found)
+
+
+def head_of(number: int, size_bytes: int) -> bytes:
+    """What stands before the ``size_bytes`` of a field that is a message, bytes or text."""
+    return varint(number << TAG_BITS | LENGTH_DELIMITED) + varint(size_bytes)
+
+
+def join(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> bytes:
+    """Encode a message that has ``payloads`` in its innermost message.
+
+    Protobuf's own encoder copies a repeated field each time its buffer grows, which takes many
+    times as long for 4 MiB.
+
+    Args:
+        path: from the outside in: number of the field, and all else that its message holds, on the wire.
+    """
+    sizes = list(map(len, payloads))
+    heads = {size: head_of(PAYLOADS, size) for size in set(sizes)}
+    parts = [b""] * (2 * len(sizes))
+    parts[::2] = fronts = list(map(heads.__getitem__, sizes))
+    parts[1::2] = payloads
+    size_bytes = sum(sizes) + len(b"".join(fronts))
+    for number, others in reversed(path):
+        size_bytes += len(others)
+        before = head_of(number, size_bytes) + others
+        size_bytes += len(before) - len(others)
+        parts.insert(0, before)
+    return b"".join(parts)
+
 
 def _named() -> dict[str, type[Any]]:
     found = {
@@ -69,12 +106,8 @@ def _named() -> dict[str, type[Any]]:
             values,
             refusals,
             frames,
-            queue_requests,
-            work_frames,
             requests,
-            share_requests,
-            meter_requests,
-            txn_requests,
+            work_frames,
         )
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from woodpecker.streaming import queue_requests
+from woodpecker.streaming import requests
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Done, Request
 
 _NAMED: dict[str, Any] = {"pchannel": "p0", "vcid": 7, "name": "resize"}
-_REPORT = queue_requests.QueueReport(
+_REPORT = requests.QueueReport(
     name="resize",
     ack_wait_ms=30_000,
     max_deliveries=5,
@@ -38,16 +38,16 @@ _LOCATED = replace(
 
 QUEUE_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (
-        queue_requests.ListQueues(**_NAMED, locate=True),
-        queue_requests.QueueReports(queues=(_REPORT, _LOCATED)),
+        requests.ListQueues(**_NAMED, locate=True),
+        requests.QueueReports(queues=(_REPORT, _LOCATED)),
     ),
     (
-        queue_requests.CreateQueue(
+        requests.CreateQueue(
             **_NAMED, ack_wait_ms=1, max_deliveries=0, is_committed=False, offset=12
         ),
         _REPORT,
     ),
-    (queue_requests.ChangeQueue(**_NAMED, max_deliveries=0, is_committed=False), _REPORT),
-    (queue_requests.ResetQueue(**_NAMED, start=Start(form=StartForm.EARLIEST)), _LOCATED),
-    (queue_requests.RemoveQueue(**_NAMED), Done()),
+    (requests.ChangeQueue(**_NAMED, max_deliveries=0, is_committed=False), _REPORT),
+    (requests.ResetQueue(**_NAMED, start=Start(form=StartForm.EARLIEST)), _LOCATED),
+    (requests.RemoveQueue(**_NAMED), Done()),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming import frames, meter_requests, requests, share_requests, txn_requests
+from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -357,7 +357,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.Roll(pchannel="p0"), _DONE),
     *QUEUE_EXCHANGES,
     (
-        txn_requests.VerifyTxn(
+        requests.VerifyTxn(
             pchannel="p0",
             transactional_id="t",
             producer=1 << 62,
@@ -365,29 +365,27 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             participants=[("p1", "orders", 5), ("p2", "readers", 0)],
             prove=True,
         ),
-        txn_requests.TxnVerified(number=9),
+        requests.TxnVerified(number=9),
     ),
     (
-        txn_requests.WriteTxnMarkers(
+        requests.WriteTxnMarkers(
             pchannel="p0", producer=7, number=9, is_commit=True, vcids=[5], groups=["readers"]
         ),
         _DONE,
     ),
     (
-        txn_requests.FindTxn(
-            pchannel="p0", transactional_id="t", producer=7, number=9, aborts=True
-        ),
-        txn_requests.TxnFound(is_unfinished=True),
+        requests.FindTxn(pchannel="p0", transactional_id="t", producer=7, number=9, aborts=True),
+        requests.TxnFound(is_unfinished=True),
     ),
     (
-        share_requests.ConfigureShareGroup(
+        requests.ConfigureShareGroup(
             pchannel="p0", group="g", settings=(("a", "b"),), without=["c"]
         ),
-        share_requests.ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
+        requests.ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
     ),
     (
-        meter_requests.ListEnds(pchannel="p0", after=4),
-        meter_requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
+        requests.ListEnds(pchannel="p0", after=4),
+        requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),
     (

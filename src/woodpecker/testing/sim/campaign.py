@@ -17,7 +17,8 @@ from woodpecker.testing.internal.kafka_sim.plan import STRIKES as KAFKA_STRIKES
 from woodpecker.testing.internal.stream_sim.plan import STRIKES as STREAM_STRIKES
 from woodpecker.testing.sim.mutants import planted
 from woodpecker.testing.sim.plan import KAFKA, NODE_STRIKES, QUEUE, STREAM
-from woodpecker.testing.sim.run import Result, run_seed
+from woodpecker.testing.sim.result import Result
+from woodpecker.testing.sim.run import run_seed
 from woodpecker.testing.sim.weather import Fault
 
 LONG_ENOUGH = 300  # seeds, after which every kind of fault must have struck

@@ -212,3 +212,9 @@ def _bury(loop: SimLoop) -> None:
             gc.collect()
     finally:
         sys.unraisablehook = hook
+
+
+async def run_after(delay_s: float, work: Coroutine[Any, Any, None]) -> None:
+    """Wait for ``delay_s`` seconds, and then run ``work``."""
+    await asyncio.sleep(delay_s)
+    await work

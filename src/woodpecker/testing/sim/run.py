@@ -8,7 +8,6 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
 from typing import Any
 
 from woodpecker.core.ids import Kind
@@ -16,11 +15,12 @@ from woodpecker.rpc.memory import Conditions
 from woodpecker.testing.sim import limits
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.judge import Judge
-from woodpecker.testing.sim.loop import SimLoop, simulated_loop
+from woodpecker.testing.sim.loop import SimLoop, run_after, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
 from woodpecker.testing.sim.node_nemesis import NodeNemesis
 from woodpecker.testing.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
 from woodpecker.testing.sim.readers import CarerRole, FollowerRole
+from woodpecker.testing.sim.result import Result, complaint_text
 from woodpecker.testing.sim.stage import Role, Stage
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault
@@ -32,23 +32,6 @@ REST_S = 2_000.0  # virtual: whoever lives must have come to its end by then
 MAX_MACHINES = 20
 MAX_REQUESTS = 4_000  # then the faults end: a seed must not cost minutes,
 MAX_ROLLS = 120  # ... and manifests must not get long
-
-
-@dataclass(slots=True, kw_only=True)
-class Result:
-    """What a run did and found; plain data, so that it goes from process to process."""
-
-    seed: int
-    violations: list[str] = field(default_factory=list)
-    injected: Counter[str] = field(default_factory=Counter)
-    coverage: Counter[str] = field(default_factory=Counter)
-    cpu_s: float = 0.0
-    virtual_s: float = 0.0
-
-    @property
-    def is_good(self) -> bool:
-        """Nothing was broken."""
-        return not self.violations
 
 
 def run_seed(
@@ -100,13 +83,6 @@ def run_seed(
         result.virtual_s = loop.time()
     result.cpu_s = time.process_time() - began_s
     return result
-
-
-def complaint_text(context: dict[str, Any]) -> str:
-    """What the loop's handler was told: an exception that nobody took."""
-    error = context.get("exception")
-    text = "".join(traceback.format_exception(error)) if error is not None else ""
-    return f"{context.get('message')}\n{text}"
 
 
 class Show:
@@ -282,12 +258,6 @@ class Show:
                 return False
             await asyncio.sleep(0.5)
         return True
-
-
-async def run_after(delay_s: float, work: Coroutine[Any, Any, None]) -> None:
-    """Wait for ``delay_s`` seconds, and then run ``work``."""
-    await asyncio.sleep(delay_s)
-    await work
 
 
 def _stack(machine: Machine) -> str:

@@ -10,7 +10,7 @@ from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 
 from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
 from woodpecker.streaming.core.spans import merged
-from woodpecker.streaming.node.queues.worker import UNLIMITED
+from woodpecker.streaming.node.queues.queue import UNLIMITED
 
 NAME = "jobs"
 OTHER = 8  # a second channel, without which the log is not archived

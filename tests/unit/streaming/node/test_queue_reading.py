@@ -27,7 +27,7 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.node.queues import payloads
-from woodpecker.streaming.node.queues.worker import UNLIMITED
+from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.testing.virtual import on_virtual_time
 
 SOURCES = pytest.mark.parametrize("source", ["tail", "log", "archive"])

@@ -24,8 +24,8 @@ from woodpecker.streaming.core.queue_records import Disposition, QueueSettings, 
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.node.queues import registry
+from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.streaming.node.queues.source import resolve_start
-from woodpecker.streaming.node.queues.worker import UNLIMITED
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.testing.virtual import on_virtual_time
 

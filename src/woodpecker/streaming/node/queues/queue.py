@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -14,7 +14,10 @@ from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.queue_deliveries import NEVER, Deliveries
 from woodpecker.streaming.core.queue_records import (
+    DELAY_MAX_MS,
+    LOCK_MAX_MS,
     ConfigureQueue,
+    Disposition,
     QueueDescription,
     QueueProgress,
     QueueSettings,
@@ -22,11 +25,10 @@ from woodpecker.streaming.core.queue_records import (
     StartQueue,
 )
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.core.spans import Range, count_of, merged
+from woodpecker.streaming.core.spans import Range, Ranges, count_of, merged
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import Start
-from woodpecker.streaming.node.queues.chunks import Handout
-from woodpecker.streaming.node.queues.dispatch import dispatch
+from woodpecker.streaming.node.queues.chunks import Chunk, Handout
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
@@ -37,7 +39,6 @@ from woodpecker.streaming.node.queues.starting import (
     invalid,
     write_holding,
 )
-from woodpecker.streaming.node.queues.worker import Worker
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.sequencer import Answer
@@ -45,6 +46,8 @@ from woodpecker.streaming.node.sequencer import Answer
 # Looking for expired locks and delays passes over all of them. Pausing a millisecond for this many
 # keeps that to a few percent of the time, however many different deadlines there are.
 RANGES_PER_PAUSE_MS = 200
+
+UNLIMITED = 1 << 62
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -415,3 +418,188 @@ class Queue:
         ranges = len(state.locked.rows) + len(state.delayed.rows)
         self._paused_until_ms = now_ms + ranges // RANGES_PER_PAUSE_MS
         self.run()
+
+
+class Worker:
+    """Holds a worker's credit and passes on what it says. ``Queue.attach`` creates it.
+
+    Deliveries use credit up, and it never comes back by itself. A hung worker therefore stops
+    getting messages, even though its locks expire.
+
+    Attributes:
+        credit_bytes: one handout may overdraw it, so that a large message is not stuck.
+        ended: why the worker is no longer attached, or None.
+    """
+
+    def __init__(
+        self, queue: Queue, number: int, on_messages: Callable[[Sequence[Handout]], None],
+        on_end: Callable[[Refusal], None], *, is_kafka: bool,
+    ) -> None:  # fmt: skip
+        self.queue = queue
+        self.number = number
+        self.on_messages = on_messages
+        self.on_end = on_end
+        self.is_kafka = is_kafka
+        self.credit = 0
+        self.credit_bytes = 0
+        self.ended: Refusal | None = None
+
+    @property
+    def held(self) -> int:
+        """The number of messages that it has locked."""
+        return 0 if self.ended else self.queue.state.held[self.number]
+
+    def add_credit(self, messages: int, size_bytes: int = 0) -> None:
+        """Ask for more. Delivery follows in the next turn of the event loop."""
+        self.queue.state.hear(self.number)
+        self.change_credit(self.credit + messages, self.credit_bytes + size_bytes)
+        self.queue.wake()
+
+    def set_credit(self, messages: int, size_bytes: int = UNLIMITED) -> None:
+        """Replace the credit. Messages that are in memory are delivered before this returns."""
+        self.change_credit(messages, size_bytes)
+        if messages > 0:
+            self.queue.state.hear(self.number)
+            self.queue.run()
+
+    def change_credit(self, messages: int, size_bytes: int) -> None:
+        """Replace the credit without delivering anything."""
+        if self.ended is None:
+            self.credit, self.credit_bytes = min(messages, UNLIMITED), min(size_bytes, UNLIMITED)
+            self.queue.state.set_credit(self.number, self.credit if size_bytes > 0 else 0)
+
+    def settle(
+        self, disposition: Disposition, ranges: Iterable[Range], *, generation: int | None = None,
+        delay_ms: int = 0, reason: str = "",
+    ) -> Ranges:  # fmt: skip
+        """Apply what the worker says, and return the ranges for which it is refused [C85].
+
+        ``Queue.when_durable`` confirms the rest.
+
+        Args:
+            generation: that of the handouts. A Kafka client has none, and needs the lock instead.
+            delay_ms: the delay of a NACK, or the new lock time of an EXTEND (0: the usual one).
+
+        Raises: Refused: the worker has ended; INVALID.
+        """
+        queue, checked = self.queue, self._checked(ranges)
+        most_ms = LOCK_MAX_MS if disposition is Disposition.EXTEND else DELAY_MAX_MS
+        if not 0 <= delay_ms <= most_ms:
+            raise invalid(f"the time of {disposition} must be 0 to {most_ms} ms, not {delay_ms}")
+        if generation is not None and generation != queue.state.generation:
+            return checked
+        if reason:
+            # A lone surrogate could not be written, and would block all later records.
+            reason = reason.encode(errors="replace").decode()
+        queue.wake()
+        queue.state.hear(self.number)
+        return queue.state.settle(
+            self.number, disposition, checked, queue.now_ms(), delay_ms=delay_ms, reason=reason
+        )
+
+    def holds(self, ranges: Iterable[Range]) -> bool:
+        """Return whether it holds the locks of all these messages."""
+        state = self.queue.state
+        return not self.ended and all(state.holds(self.number, *one) for one in merged(ranges))
+
+    def reclaim(self, generation: int, ranges: Iterable[Range]) -> Ranges:
+        """Lock again what it held before it reconnected, and return what it does not get [C84].
+
+        Raises: Refused: the worker has ended; INVALID.
+        """
+        queue, checked = self.queue, self._checked(ranges)
+        if generation != queue.state.generation:
+            return checked
+        queue.wake()
+        return queue.state.reclaim(self.number, checked, queue.now_ms(), queue.room)
+
+    def detach(self) -> None:
+        """Leave the queue. What it still holds comes back, and that delivery counts [C87]."""
+        if self.ended is None:
+            self.queue.remove(self, invalid("this worker has left its queue").refusal)
+
+    def _checked(self, ranges: Iterable[Range]) -> Ranges:
+        if self.ended is not None:
+            raise Refused(self.ended)
+        given = list(ranges)
+        for first, end in given:
+            if not 0 <= first <= end < NEVER:
+                raise invalid(f"{first} to {end} is not a valid range of offsets")
+        return merged(given)
+
+
+def dispatch(
+    state: Deliveries, payloads: Payloads, workers: Mapping[int, Worker], *, end: int, room: int,
+    now_ms: int,
+) -> dict[Worker, list[Handout]]:  # fmt: skip
+    """Lock messages for the workers with credit, and start to read what is missing.
+
+    Args:
+        end: nothing from this offset on may be delivered yet.
+        room: how many more messages may be taken in [C86].
+    """
+    handouts: dict[Worker, list[Handout]] = {}
+    backlog = state.ready.count + max(0, end - state.next_unread)
+    share, start = rules.fair_share(backlog, len(state.credit)), 0
+    is_starved = False
+    while state.credit:
+        offer = state.offer(start)
+        if offer is None:
+            if state.reclaim_until_ms or state.alone or state.ready.first_from(start):
+                break
+            before = state.unfinished
+            if is_starved := not _admit(state, payloads, end, room):
+                break
+            room -= state.unfinished - before
+            continue
+        number, first, last, waiting = offer
+        worker, chunk = workers[number], payloads.first_from(first)
+        if chunk is None or chunk.offset > first:
+            payloads.read_again(first, waiting.place, end)
+            # Later messages go ahead while this one is being read.
+            start = state.next_unread if chunk is None else chunk.offset
+            if start <= first:
+                break
+            continue
+        if not worker.is_kafka:
+            chunk.unpack()
+        last = min(last, chunk.end)
+        if payloads.skip_absent(chunk, first, last):
+            continue
+        count, cost_bytes = _portion(worker, chunk, last - first, share)
+        last = first + count
+        deliveries = state.lock(number, first, last, now_ms)
+        worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
+        handout = Handout(chunk, first, last, deliveries, state.generation, cost_bytes)
+        handouts.setdefault(worker, []).append(handout)
+        if last == chunk.end or not state.ready.overlaps(last, chunk.end):
+            payloads.drop_if_spent(chunk)
+    # A queue that is held up must not read on, or it would evict and read the same in turns.
+    if room > 0 and (handouts or is_starved):
+        payloads.read_ahead(end)
+    return handouts
+
+
+def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
+    """Take in the next unread messages, and return whether there were any in memory."""
+    first = state.next_unread
+    chunk = payloads.first_from(first)
+    if room <= 0 or first >= end or chunk is None or chunk.offset > first:
+        return False
+    last = min(chunk.end, first + room)
+    keys = () if state.keys is None else chunk.keys(first, last)
+    payloads.skip_absent(chunk, first, last)
+    state.admit(first, last, chunk.seq, keys)
+    return True
+
+
+def _portion(worker: Worker, chunk: Chunk, offered: int, share: int) -> tuple[int, int]:
+    """Return how many of the offered messages a worker gets, and their cost in bytes."""
+    if worker.is_kafka and chunk.record_batch is not None:
+        # Kafka's clients are sent the whole batch for any part of it.
+        return offered, len(chunk.record_batch)
+    each_bytes = -(-chunk.size_bytes // (chunk.end - chunk.offset))
+    count = min(offered, max(1, worker.credit_bytes // each_bytes))
+    if not worker.is_kafka:
+        count = min(count, share)
+    return count, count * each_bytes

@@ -22,9 +22,10 @@ from woodpecker.streaming.node.queues.dead_letters import DeadLetters
 from woodpecker.streaming.node.queues.queue import Queue
 from woodpecker.streaming.node.queues.source import seq_of
 from woodpecker.streaming.node.read.starts import channel_of, stable_position, start_of
-from woodpecker.streaming.queue_requests import (
+from woodpecker.streaming.requests import (
     ChangeQueue,
     CreateQueue,
+    Done,
     ListQueues,
     QueueReport,
     QueueReports,
@@ -32,7 +33,6 @@ from woodpecker.streaming.queue_requests import (
     RemoveQueue,
     ResetQueue,
 )
-from woodpecker.streaming.requests import Done
 
 _CHANGEABLE = ("ack_wait_ms", "max_deliveries", "is_committed")
 

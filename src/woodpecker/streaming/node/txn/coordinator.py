@@ -27,7 +27,7 @@ from woodpecker.streaming.core.txn_records import (
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove, write
-from woodpecker.streaming.txn_requests import WriteTxnMarkers
+from woodpecker.streaming.requests import WriteTxnMarkers
 
 MARKERS_WAIT_MS = 2_000.0  # how long a request waits for markers
 SWEEP_MS = 1_000.0

@@ -29,7 +29,7 @@ from woodpecker.streaming.core.txn_records import (
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove, write
-from woodpecker.streaming.txn_requests import FindTxn, VerifyTxn, WriteTxnMarkers
+from woodpecker.streaming.requests import FindTxn, VerifyTxn, WriteTxnMarkers
 
 ASK_TIMEOUT_S = 5.0
 ASKED_AT_ONCE = 16

@@ -16,8 +16,8 @@ from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
 from woodpecker.streaming.node.txn.participant import YOUNG_US, abort_hanging, write_markers
 from woodpecker.streaming.node.txn.peers import Peers
 from woodpecker.streaming.ports import Dialer
-from woodpecker.streaming.requests import Done
-from woodpecker.streaming.txn_requests import (
+from woodpecker.streaming.requests import (
+    Done,
     FindTxn,
     TxnFound,
     TxnRequest,

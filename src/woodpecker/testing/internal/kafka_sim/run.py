@@ -24,7 +24,7 @@ from woodpecker.testing.internal.kafka_sim.writers import (
 from woodpecker.testing.internal.stream_sim.course import REST_S, Course, run_course
 from woodpecker.testing.internal.stream_sim.operators import OperatorUser
 from woodpecker.testing.internal.stream_sim.town import Town
-from woodpecker.testing.sim.run import Result
+from woodpecker.testing.sim.result import Result
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 

@@ -21,7 +21,7 @@ from woodpecker.testing.internal.queue_sim.witness import Witness
 from woodpecker.testing.internal.queue_sim.workers import NativeWorker, Worker, subscribe
 from woodpecker.testing.internal.stream_sim.course import run_course
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, Town
-from woodpecker.testing.sim.run import Result
+from woodpecker.testing.sim.result import Result
 from woodpecker.testing.sim.weather import Fault
 from woodpecker.testing.sim.world import Machine
 

@@ -14,8 +14,7 @@ from unittest.mock import patch
 from woodpecker.streaming.core.queue_records import Disposition
 from woodpecker.streaming.core.spans import Range, Ranges
 from woodpecker.streaming.node.queues.chunks import Handout
-from woodpecker.streaming.node.queues.queue import Queue
-from woodpecker.streaming.node.queues.worker import Worker
+from woodpecker.streaming.node.queues.queue import Queue, Worker
 from woodpecker.testing.internal.queue_sim.jobs import Jobs
 from woodpecker.testing.internal.stream_sim.town import Town
 

@@ -18,9 +18,9 @@ from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, serve
-from woodpecker.testing.sim.loop import simulated_loop
+from woodpecker.testing.sim.loop import run_after, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
-from woodpecker.testing.sim.run import Result, complaint_text, run_after
+from woodpecker.testing.sim.result import Result, complaint_text
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault
 from woodpecker.testing.sim.world import Machine

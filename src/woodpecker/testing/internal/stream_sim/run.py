@@ -12,7 +12,7 @@ from woodpecker.testing.internal.stream_sim.judge import Judge
 from woodpecker.testing.internal.stream_sim.plan import draw
 from woodpecker.testing.internal.stream_sim.town import Town
 from woodpecker.testing.internal.stream_sim.users import FINISHES, USERS
-from woodpecker.testing.sim.run import Result
+from woodpecker.testing.sim.result import Result
 from woodpecker.testing.sim.world import Machine
 
 
