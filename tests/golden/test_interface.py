@@ -10,7 +10,11 @@ from typing import Any
 import pytest
 from tests.golden.interface import interface
 
-RECORDS = {"73890b9": "interface.json", "81fc9c8": "interface-81fc9c8.json"}
+RECORDS = {
+    "73890b9": "interface.json",
+    "81fc9c8": "interface-81fc9c8.json",
+    "27bd2caa": "interface-27bd2caa.json",
+}
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
 
@@ -94,8 +98,9 @@ def test_json_fields(released, today) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-def test_routes_and_messages(protocol, today) -> None:
-    before = recorded("81fc9c8")[protocol]
+@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa"])
+def test_routes_and_messages(commit, protocol, today) -> None:
+    before = recorded(commit)[protocol]
     assert len(before) > 40
     assert lost_names(before, today[protocol]) == {}
 
