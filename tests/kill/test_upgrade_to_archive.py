@@ -104,7 +104,7 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
         assert await read_for_each_byte(0) > 1.5, "the partition shares its log"
 
         words = ("--store", bucket.url, "--metadata", metadata, "cluster", "upgrade")
-        assert b"level 4" in await asyncio.to_thread(command, *words, env=clean_env(**KEYS))
+        assert b"level 5" in await asyncio.to_thread(command, *words, env=clean_env(**KEYS))
         await sender.more(100)
         await asyncio.to_thread(sending.end)
         await asyncio.wait_for(sender.stop(), TIMEOUT_S)

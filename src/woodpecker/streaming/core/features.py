@@ -6,6 +6,7 @@
        etcd says who lives, and records of processes stand still; in buckets they are rewritten rarely
 3      the archive, compaction and retention by size; Kafka's transactions and its consumer protocol
 4      work queues: shared subscriptions and Kafka's share groups
+5      the progress of subscriptions in the log
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -18,7 +19,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 4  # what this version knows
+FIRST, LEVEL = 1, 5  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
