@@ -2,7 +2,7 @@
 
 from woodpecker.app.streaming import addresses_of, connect, make_dialer, service_addresses
 from woodpecker.server.roles.streaming import Ready
-from woodpecker.server.roles.streaming_process import Process
+from woodpecker.server.roles.streaming_process import StreamingProcess as Process
 from woodpecker.server.roles.streaming_settings import ProcessSettings, make_settings
 
 __all__ = [

@@ -13,7 +13,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, ports, work_frames
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
-from woodpecker.streaming.transport.grpc_route import Route
+from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.conformance import stream_samples as samples
@@ -98,7 +98,7 @@ class Directly:
 
     @pytest.fixture(autouse=True)
     def directly(self, place, monkeypatch):
-        place.direct_port, write = 0, Route.write
+        place.direct_port, write = 0, GrpcRoute.write
 
         async def once_attached(route, frame, **options):
             route.busy.set()
@@ -106,7 +106,7 @@ class Directly:
                 await asyncio.sleep(0.001)
             await write(route, frame, **options)
 
-        monkeypatch.setattr(Route, "write", once_attached)
+        monkeypatch.setattr(GrpcRoute, "write", once_attached)
 
 
 class TestDirect(Directly, TestGrpc):

@@ -11,12 +11,12 @@ from woodpecker.core.membership import Load
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.node_session import NodeSession as LogStoreSession
+from woodpecker.metadata.node_session import StreamNodeSession as LogStoreSession
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import COUNTERS, NODES
 from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.node_session import NodeSession
+from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.servers.etcd import EtcdCluster
@@ -50,7 +50,7 @@ async def writes(store: EtcdMetadata, seconds: float) -> int:
 async def test_a_streaming_node_is_announced_once_all_members_understand_it(store):
     records = StreamRecords(store, RUNTIME)
     await records.change(COUNTERS, lambda _: Counters(pchannels=1))  # a store of the first version
-    session = NodeSession(
+    session = StreamNodeSession(
         records, RUNTIME, "n1", settings=SETTINGS, on_change=ignore, on_lost=pytest.fail
     )
     await session.register(address="h:1", features_max=2)

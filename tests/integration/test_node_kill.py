@@ -17,7 +17,7 @@ from tests.unit.logstore.node_kit import NAME, Writer, ask, verdict
 
 from woodpecker.codec.messages import Appended, Fence, RefusedReply, Voted
 from woodpecker.core import spares
-from woodpecker.core.replica import Verdict
+from woodpecker.core.replica import ReplicaVerdict
 from woodpecker.errors import Unavailable
 from woodpecker.logstore.disk_files import DirectoryDisk
 from woodpecker.logstore.node import Node
@@ -115,12 +115,12 @@ async def check(path: Path, told: Told) -> None:
         blocks = [writer.pack(size_of(segment, n)) for n in range(6)]
         if segment < told.floor:
             answer = await ask(node, Fence(target=writer.target, name=NAME, epoch=9, token="t"))
-            assert verdict(answer) is Verdict.GONE
+            assert verdict(answer) is ReplicaVerdict.GONE
         if segment < told.asked_floor:
             continue
         if segment in told.fences:
             answer, _ = await writer.append(node, writer.pack())
-            assert verdict(answer) is Verdict.FENCED
+            assert verdict(answer) is ReplicaVerdict.FENCED
         answer = await ask(node, Fence(target=writer.target, name=NAME, epoch=9, token="t"))
         assert isinstance(answer, Voted)
         assert answer.tip is not None

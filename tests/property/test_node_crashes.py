@@ -16,14 +16,18 @@ from tests.unit.logstore.node_kit import Writer, open_node, send, verdict
 
 from woodpecker.codec.messages import Append, Appended, Fence, RefusedReply, Voted
 from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.replica import Verdict
+from woodpecker.core.replica import ReplicaVerdict
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.logstore.node import Node
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, run
 
 SEEDS = [*seeds(20), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 400))]
-REFUSALS = (Verdict.FENCED, Verdict.GONE, Verdict.GAP)  # GAP: behind one that found no room
+REFUSALS = (
+    ReplicaVerdict.FENCED,
+    ReplicaVerdict.GONE,
+    ReplicaVerdict.GAP,
+)  # GAP: behind one that found no room
 LOGS = ("aa" * 16, "bb" * 16, "cc" * 16)
 
 
@@ -110,7 +114,7 @@ class World:
             Fence(target=known.writer.target, name=known.writer.name, epoch=9, token="f" * 32),
         )
         if isinstance(answer, RefusedReply):
-            assert answer.verdict is Verdict.GONE
+            assert answer.verdict is ReplicaVerdict.GONE
             return
         assert isinstance(answer, Voted)
         known.is_fence_acked = True
@@ -124,7 +128,7 @@ class World:
         for number in range(tip + 1, end + 1):
             answer = await known.writer.repair(node, number, end)
             if isinstance(answer, RefusedReply):
-                assert answer.verdict is Verdict.GONE or answer.code == "overloaded"
+                assert answer.verdict is ReplicaVerdict.GONE or answer.code == "overloaded"
                 return
             known.repaired = number
             known.acked = max(known.acked, number)
@@ -175,7 +179,7 @@ class World:
             else (None, b"")
         )
         if answer is not None:
-            assert verdict(answer) is Verdict.GONE or (self.is_harmed and is_past)
+            assert verdict(answer) is ReplicaVerdict.GONE or (self.is_harmed and is_past)
             return
         if segment < self.sent_floors.get(log_id, 0):
             return  # either way is right
@@ -205,11 +209,11 @@ class World:
             known.writer.digest = (
                 known.writer.blocks[-1][8:24] if known.writer.blocks else bytes(16)
             )
-            expected = {Verdict.FENCED}
+            expected = {ReplicaVerdict.FENCED}
             if (
                 self.is_harmed and known.writer.incarnation in node.identity.past
             ) or self.is_harmed:
-                expected |= {Verdict.RETIRED}
+                expected |= {ReplicaVerdict.RETIRED}
             assert verdict(answer) in expected, (answer, number)
 
 

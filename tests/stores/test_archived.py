@@ -14,7 +14,7 @@ import pytest
 from tests.stores.offsets.contents import ports_of
 
 from woodpecker.codec.kafka_records import unpack
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.server.console import search as console
 from woodpecker.server.console.asked import Reading
 from woodpecker.streaming import standalone
@@ -46,7 +46,7 @@ async def with_kafka(ports, topic, index):
             partition = await ports.partition(topic, index)
             start = at = await partition.start_offset()
             break
-        except Refused:  # older messages are being counted
+        except KafkaRefusal:  # older messages are being counted
             await asyncio.sleep(0.01)
     records = []
     while at < partition.end:

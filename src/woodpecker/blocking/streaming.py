@@ -32,7 +32,6 @@ from woodpecker.streaming.client import client as client_module
 from woodpecker.streaming.client import producer as producer_module
 from woodpecker.streaming.client import shared
 from woodpecker.streaming.client import subscriptions as subscription_module
-from woodpecker.streaming.client import transactions as transaction_module
 from woodpecker.streaming.client.messages import (
     Message,
     Payload,
@@ -572,7 +571,7 @@ class Producer(Shown, Handle):
 class Transaction(Shown):
     """The blocking form of ``woodpecker.streaming.Transaction``. Use it in ``with``."""
 
-    def __init__(self, inner: transaction_module.Transaction, portal: Portal) -> None:
+    def __init__(self, inner: producer_module.Transaction, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
 
@@ -581,8 +580,8 @@ class Transaction(Shown):
         """The position of the transaction's first message once it has committed, or None."""
         return self._inner.position
 
-    send = mirror(transaction_module.Transaction.send)
-    send_many = mirror(transaction_module.Transaction.send_many)
+    send = mirror(producer_module.Transaction.send)
+    send_many = mirror(producer_module.Transaction.send_many)
 
     def __enter__(self) -> Self:
         self._portal.call(self._inner.__aenter__())

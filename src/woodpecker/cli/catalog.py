@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 if TYPE_CHECKING:
-    from woodpecker.cli.common.commands import Group
+    from woodpecker.cli.common.commands import CommandGroup
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,11 +26,11 @@ class Listed:
     """
 
     name: str
-    source: str | Callable[[Group], None]
+    source: str | Callable[[CommandGroup], None]
     summary: str
 
 
-def _channel(app: Group) -> None:
+def _channel(app: CommandGroup) -> None:
     from woodpecker.cli.channel import channels, trim, verify
 
     group = channels.add_to(app)
@@ -38,17 +38,17 @@ def _channel(app: Group) -> None:
     verify.add_to(group)
 
 
-def _log(app: Group) -> None:
-    from woodpecker.cli.common.commands import Group
+def _log(app: CommandGroup) -> None:
+    from woodpecker.cli.common.commands import CommandGroup
     from woodpecker.cli.log import logs, maintenance
 
-    group = Group(help="Create, inspect and maintain logs.")
+    group = CommandGroup(help="Create, inspect and maintain logs.")
     logs.add_to(group)
     maintenance.add_to(group)
     app.add_typer(group, name="log")
 
 
-def _cluster(app: Group) -> None:
+def _cluster(app: CommandGroup) -> None:
     from woodpecker.cli.cluster import assignments, secret, status
 
     group = assignments.add_to(app)
@@ -56,19 +56,19 @@ def _cluster(app: Group) -> None:
     secret.add_to(group)
 
 
-def _node(app: Group) -> None:
+def _node(app: CommandGroup) -> None:
     from woodpecker.cli.cluster import nodes, stream_serve
 
     stream_serve.add_to(app, nodes.add_to(app))
 
 
-def _bench(app: Group) -> None:
+def _bench(app: CommandGroup) -> None:
     from woodpecker.cli.dev import bench
 
     app.add_typer(bench.app, name="bench")
 
 
-def _sim(app: Group) -> None:
+def _sim(app: CommandGroup) -> None:
     from woodpecker.cli.dev import sim
 
     app.add_typer(sim.app, name="sim")
@@ -151,9 +151,9 @@ class LazyCommands(Mapping[str, Any]):
 
 
 def _build(listed: Listed) -> object:
-    from woodpecker.cli.common.commands import Group
+    from woodpecker.cli.common.commands import CommandGroup
 
-    app = Group(help="")
+    app = CommandGroup(help="")
     if isinstance(listed.source, str):
         import_module(f"woodpecker.cli.{listed.source}").add_to(app)
     else:

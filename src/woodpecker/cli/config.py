@@ -6,7 +6,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.config import Value
@@ -14,7 +14,7 @@ from woodpecker.config import Value
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Show the settings and where they come from.")
+    group = CommandGroup(help="Show the settings and where they come from.")
     group.callback()(_group)  # keeps "explain" a command of its own while it is the only one
     group.command("explain")(explain)
     app.add_typer(group, name="config")

@@ -27,7 +27,7 @@ from woodpecker.core.manifest import Anchor, End, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.metadata.cursors import StoredCursor
-from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectStore
 
 WRITE_BYTES = 4 << 20
@@ -338,7 +338,9 @@ class _Export:
         count = 0
         async for page in objects.list(prefix):
             loads = (
-                Load(size_bytes=info.size, start=partial(_packed_object, objects, prefix, info.key))
+                PrefetchLoad(
+                    size_bytes=info.size, start=partial(_packed_object, objects, prefix, info.key)
+                )
                 for info in page
             )
             loaded = in_order(

@@ -11,7 +11,7 @@ from functools import partial
 from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
-from woodpecker.client.queue import Pending, Queue, Result
+from woodpecker.client.queue import AppendQueue, Pending, Result
 from woodpecker.client.room import RoomLine
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
@@ -48,7 +48,7 @@ class GroupCommitter:
         self.env = env
         self.loop = asyncio.get_running_loop()
         self.chain = SegmentChain(env, name, taken)
-        self.queue = Queue(
+        self.queue = AppendQueue(
             next_seq=manifest.next_seq,
             last_timestamp_us=manifest.timestamp_us,
             max_bytes=manifest.options.queue_max_bytes,
@@ -494,7 +494,7 @@ class QueueGrowth:
         extra_bytes: the queue holds at least this much more than ``queue_max_bytes``.
     """
 
-    def __init__(self, queue: Queue, chain: SegmentChain) -> None:
+    def __init__(self, queue: AppendQueue, chain: SegmentChain) -> None:
         self.is_on = False
         self.extra_bytes = 0
         self._queue = queue

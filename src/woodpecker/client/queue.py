@@ -63,7 +63,7 @@ class Pending(Draft):
                 future.exception()
 
 
-class Queue:
+class AppendQueue:
     """Assigns seqs to entries and collects them in drafts, each of which becomes one block.
 
     The last draft accepts new entries, and the first is sent next. The queue is bounded in bytes,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from woodpecker.client.queue import Queue
+from woodpecker.client.queue import AppendQueue
 
 
 class _Ticket:
@@ -22,7 +22,7 @@ class _Ticket:
 class RoomLine:
     """The line before a full queue: nobody overtakes those who wait."""
 
-    def __init__(self, queue: Queue) -> None:
+    def __init__(self, queue: AppendQueue) -> None:
         self._queue = queue
         self._line: deque[_Ticket] = deque()
         self._entering = 0  # let in, but not running yet

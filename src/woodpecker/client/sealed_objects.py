@@ -26,7 +26,7 @@ from woodpecker.core.register import Register
 from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.pace import Pace
-from woodpecker.segments.prefetch import Load, closing
+from woodpecker.segments.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadAhead
 from woodpecker.storage.base import ObjectStore
 
@@ -134,7 +134,7 @@ async def check_sealed(
 
 def _ranges(
     objects: ObjectStore, key: str, tail: SealedTail, range_bytes: int
-) -> Iterator[Load[_Range]]:
+) -> Iterator[PrefetchLoad[_Range]]:
     """Plan consecutive ranges from 0 to the index, cut between blocks."""
 
     async def read(first: int, offset: int, length: int) -> _Range:
@@ -148,11 +148,13 @@ def _ranges(
     while offset < tail.footer.index_offset:
         end = index.run(first, range_bytes) if first < len(index) else first
         until = index.offsets[end] if end < len(index) else tail.footer.index_offset
-        yield Load(size_bytes=until - offset, start=partial(read, first, offset, until - offset))
+        yield PrefetchLoad(
+            size_bytes=until - offset, start=partial(read, first, offset, until - offset)
+        )
         first, offset = end, until
 
 
-async def _one_by_one(loads: Iterator[Load[_Range]]) -> AsyncIterator[_Range]:
+async def _one_by_one(loads: Iterator[PrefetchLoad[_Range]]) -> AsyncIterator[_Range]:
     for load in loads:
         yield await load.start()
 

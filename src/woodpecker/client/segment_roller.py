@@ -9,7 +9,7 @@ from typing import Protocol
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import InFlight, register_at
-from woodpecker.client.queue import Queue
+from woodpecker.client.queue import AppendQueue
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.sessions import Sessions
 from woodpecker.core.manifest import End
@@ -42,7 +42,7 @@ class BlockSender(Protocol):
     env: Environment
     loop: asyncio.AbstractEventLoop
     chain: SegmentChain
-    queue: Queue
+    queue: AppendQueue
     sessions: Sessions
     error: WoodpeckerError | None
 

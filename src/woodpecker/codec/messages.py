@@ -16,7 +16,7 @@ import msgspec
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End
 from woodpecker.core.proofs import Proof
-from woodpecker.core.replica import Target, Tip, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target, Tip
 
 WIRE_VERSION = 1
 
@@ -257,7 +257,7 @@ class RefusedReply(Message, frozen=True, tag="refused"):
 
     code: str
     text: str
-    verdict: Verdict | None = None
+    verdict: ReplicaVerdict | None = None
     last: int = NO_BLOCK
 
 

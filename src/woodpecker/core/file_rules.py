@@ -167,7 +167,7 @@ class Position(Struct, frozen=True, kw_only=True, gc=False):
         )
 
 
-class Verdict(StrEnum):
+class FileVerdict(StrEnum):
     """What stands at a position."""
 
     NEXT = "next"  # the block that links on
@@ -177,7 +177,7 @@ class Verdict(StrEnum):
 
 def judge(
     identity: Identity, position: Position, header: HeaderFacts | None, *, is_sound: bool
-) -> Verdict:
+) -> FileVerdict:
     """Judge what was read at ``position``.
 
     Args:
@@ -185,10 +185,10 @@ def judge(
         is_sound: the whole block is there and its digest is right.
     """
     if header is None or not is_sound or not identity.owns(header):
-        return Verdict.NOTHING
+        return FileVerdict.NOTHING
     if position.is_followed_by(header):
-        return Verdict.NEXT
-    return Verdict.DAMAGE if header.number >= position.block else Verdict.NOTHING
+        return FileVerdict.NEXT
+    return FileVerdict.DAMAGE if header.number >= position.block else FileVerdict.NOTHING
 
 
 def proves_damage(identity: Identity, position: Position, header: HeaderFacts) -> bool:

@@ -47,7 +47,7 @@ class Speeds:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load:
+class Workload:
     """Bytes a second, bytes of an entry, days that entries are kept."""
 
     bytes_s: float
@@ -76,7 +76,11 @@ class Forecast:
 
 
 def forecast(
-    load: Load, lingers_ms: Sequence[int], budgets: Sequence[int], prices: Prices, speeds: Speeds
+    load: Workload,
+    lingers_ms: Sequence[int],
+    budgets: Sequence[int],
+    prices: Prices,
+    speeds: Speeds,
 ) -> list[Forecast]:
     """File, object for each linger and each budget (dollars a month), quorum."""
     budget_waits = {f"object, ${usd} a month": _budget_wait_ms(usd) for usd in budgets}
@@ -92,11 +96,11 @@ def _budget_wait_ms(usd: int) -> float:
     return min(LONGEST_WAIT_MS, block_every_ms(usd))
 
 
-def _kept_gib(load: Load) -> float:
+def _kept_gib(load: Workload) -> float:
     return load.bytes_s * load.days * 86_400 / GIB
 
 
-def _sealing_usd(load: Load, blocks_s: float, prices: Prices) -> float:
+def _sealing_usd(load: Workload, blocks_s: float, prices: Prices) -> float:
     """A month of segments: each block object is read once, the sealed object is sent in parts."""
     options = Options()
     segments = MONTH_S * max(
@@ -109,7 +113,7 @@ def _sealing_usd(load: Load, blocks_s: float, prices: Prices) -> float:
     return (puts * prices.requests.puts + MONTH_S * blocks_s * prices.requests.gets) / 1e6
 
 
-def _file(load: Load, prices: Prices, speeds: Speeds) -> Forecast:
+def _file(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
     return Forecast(
         mode="file",
         block_bytes=max(load.entry_bytes, min(CUT_BYTES, load.bytes_s * speeds.sync_ms / 1000)),
@@ -123,7 +127,7 @@ def _file(load: Load, prices: Prices, speeds: Speeds) -> Forecast:
     )
 
 
-def _object(mode: str, wait_ms: float, load: Load, prices: Prices, speeds: Speeds) -> Forecast:
+def _object(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
     """A partial block goes when nothing is under way and its wait is over, a full one at once."""
     full_put_ms = speeds.put_ms + CUT_BYTES / speeds.put_mb_s / 1000
     gather_ms = max(wait_ms, speeds.put_ms)
@@ -154,7 +158,7 @@ def _object(mode: str, wait_ms: float, load: Load, prices: Prices, speeds: Speed
     )
 
 
-def _quorum(load: Load, prices: Prices, speeds: Speeds) -> Forecast:
+def _quorum(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
     moved = ZONES_CROSSED * load.bytes_s * MONTH_S / GIB * prices.transfer
     replicas = Options().replicas
     return Forecast(

@@ -97,7 +97,7 @@ class BlockIn(Struct, frozen=True, kw_only=True, gc=False):
     digest: bytes
 
 
-class Verdict(StrEnum):
+class ReplicaVerdict(StrEnum):
     """What is to be done with a request."""
 
     STORE = "store"  # write it to the journal; answer when it is synced
@@ -114,7 +114,7 @@ class Verdict(StrEnum):
 class Decision(Struct, frozen=True, kw_only=True, gc=False):
     """A verdict, the copy as it is now, and its last block (what a GAP or a vote needs)."""
 
-    verdict: Verdict
+    verdict: ReplicaVerdict
     replica: Replica | None
     last: int = NO_BLOCK
 
@@ -125,9 +125,9 @@ def on_append(
     """A block from the writer of the segment's epoch."""
     verdict = refusal(me, floor, replica, target)
     if verdict is None and replica is not None and replica.fence is not None:
-        verdict = Verdict.FENCED
+        verdict = ReplicaVerdict.FENCED
     if verdict is None and (target.incarnation in me.past or (replica and replica.is_unsure)):
-        verdict = Verdict.RETIRED
+        verdict = ReplicaVerdict.RETIRED
     if verdict is not None:
         return _decide(verdict, replica)
     return _take(replica or Replica(incarnation=target.incarnation, epoch=target.epoch), block)
@@ -142,13 +142,13 @@ def on_repair(
     """
     verdict = refusal(me, floor, replica, target)
     if verdict is None and (replica is None or replica.fence is None):
-        verdict = Verdict.NOT_FENCED
+        verdict = ReplicaVerdict.NOT_FENCED
     if verdict is not None:
         return _decide(verdict, replica)
     assert replica is not None
     limit = end if replica.end is None else min(end, replica.end)
     if block.number > limit:
-        return _decide(Verdict.MISMATCH, replica)
+        return _decide(ReplicaVerdict.MISMATCH, replica)
     return _take(replica, block)
 
 
@@ -162,8 +162,8 @@ def on_fence(
     if replica is None:
         replica = Replica(incarnation=target.incarnation, epoch=target.epoch)
     if replica.fence is not None:
-        return _decide(Verdict.WAIT, replica)
-    return _decide(Verdict.STORE, replace(replica, fence=fence))
+        return _decide(ReplicaVerdict.WAIT, replica)
+    return _decide(ReplicaVerdict.STORE, replace(replica, fence=fence))
 
 
 def on_synced(replica: Replica, *, block: int = NO_BLOCK, fence: bool = False) -> Replica:
@@ -223,17 +223,19 @@ def new_floor(floor: int, lowest_unsealed: int) -> int:
     return max(floor, lowest_unsealed)
 
 
-def refusal(me: Identity, floor: int, replica: Replica | None, target: Target) -> Verdict | None:
+def refusal(
+    me: Identity, floor: int, replica: Replica | None, target: Target
+) -> ReplicaVerdict | None:
     """Why the request is not meant for this copy; None if it is, be it a writer's or a reader's."""
     if target.segment_id < floor:
-        return Verdict.GONE
+        return ReplicaVerdict.GONE
     if target.incarnation != me.incarnation and target.incarnation not in me.past:
-        return Verdict.FOREIGN
+        return ReplicaVerdict.FOREIGN
     if replica is not None and (replica.epoch, replica.incarnation) != (
         target.epoch,
         target.incarnation,
     ):
-        return Verdict.MISMATCH
+        return ReplicaVerdict.MISMATCH
     return None
 
 
@@ -242,17 +244,19 @@ def _take(replica: Replica, block: BlockIn) -> Decision:
     if block.number <= last_number:
         assert last is not None
         if block.number == last.number and block.digest != last.digest:
-            return _decide(Verdict.MISMATCH, replica)
-        return _decide(Verdict.WAIT, replica)
+            return _decide(ReplicaVerdict.MISMATCH, replica)
+        return _decide(ReplicaVerdict.WAIT, replica)
     if block.number > last_number + 1:
-        return _decide(Verdict.GAP, replica)
+        return _decide(ReplicaVerdict.GAP, replica)
     if last is not None and block.prev_digest != last.digest:
-        return _decide(Verdict.MISMATCH, replica)
+        return _decide(ReplicaVerdict.MISMATCH, replica)
     tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-    return Decision(verdict=Verdict.STORE, replica=replace(replica, queued=tip), last=tip.number)
+    return Decision(
+        verdict=ReplicaVerdict.STORE, replica=replace(replica, queued=tip), last=tip.number
+    )
 
 
-def _decide(verdict: Verdict, replica: Replica | None) -> Decision:
+def _decide(verdict: ReplicaVerdict, replica: Replica | None) -> Decision:
     return Decision(
         verdict=verdict, replica=replica, last=NO_BLOCK if replica is None else replica.last
     )

@@ -14,7 +14,7 @@ from msgspec import Struct
 from woodpecker.host.sockets import keep_alive
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Outcome
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.bare import BARE, is_token, read_token, write_token
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import SIZE, Request, UnknownVersion, read_request, write_response
@@ -100,7 +100,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def __init__(
         self,
-        answer_for: Callable[[Session], Answer],
+        answer_for: Callable[[KafkaConnectionState], Answer],
         runtime: Runtime,
         listener: str,
         connections: dict[KafkaConnection, None],
@@ -108,7 +108,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         borrowed_bytes: Callable[[], int] = lambda: 0,
         limit_log: LimitLog | None = None,
     ) -> None:
-        self.session = Session(listener=listener, host="")
+        self.session = KafkaConnectionState(listener=listener, host="")
         self._answer = answer_for(self.session)
         self._runtime = runtime
         self._connections = connections

@@ -22,7 +22,7 @@ class ConnectionOrder:
 
     def admit(self, who: Holder, connection: int, group: str = "") -> bool:
         """Return whether a request may be carried out, and if so, remember its connection."""
-        # Refused requests are remembered too, and their names could take gigabytes.
+        # KafkaRefusal requests are remembered too, and their names could take gigabytes.
         names = f"{len(group)} {group}{who.transactional_id}"
         key = blake2b(names.encode(), digest_size=16).digest()
         newest = self._newest.get(key)

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from woodpecker.kafka.connection_order import ConnectionOrder
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, Partitions, Queues, Topics, Transactions
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
@@ -68,12 +68,12 @@ class RequestContext:
     returns the store's level, which may be a moment old, and never raises.
     """
 
-    session: Session
+    session: KafkaConnectionState
     runtime: Runtime
     topics: Topics
     partitions: Partitions
     groups: Groups
-    coordinator: Coordinator
+    coordinator: GroupCoordinator
     brokers: Brokers
     authorizer: Authorizer
     quotas: ConsumerQuotas | None = None

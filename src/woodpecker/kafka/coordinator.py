@@ -18,10 +18,10 @@ from woodpecker.kafka.groups.values import (
     NAMES_MAX_BYTES,
     Beat,
     Event,
-    Group,
     Join,
     Joined,
     Leave,
+    LiveGroup,
     Record,
     Reply,
     Sync,
@@ -31,7 +31,7 @@ from woodpecker.kafka.groups.values import (
     next_ms,
     restored,
 )
-from woodpecker.kafka.ports import GroupLog, Groups, Refused
+from woodpecker.kafka.ports import GroupLog, Groups, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
@@ -84,13 +84,13 @@ class RunningGroup:
         generation = None if known is None else known.generation
         self._classic = restored(generation, runtime.monotonic_ms())
         self.consumers = consumer.restored(log.consumer_groups.get(name), runtime.monotonic_ms())
-        self._shown: tuple[Consumers, Group] | None = None
+        self._shown: tuple[Consumers, LiveGroup] | None = None
         self._events: deque[Event | Heartbeat] = deque()
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
         self._numbers = itertools.count(1)
         self._more = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._ended: Refused | None = None
+        self._ended: KafkaRefusal | None = None
         self._limits_logged: set[Error] = set()
         if not self.is_idle:
             self._wake()
@@ -108,7 +108,7 @@ class RunningGroup:
         return stored is not None and stored.is_created
 
     @property
-    def group(self) -> Group:
+    def group(self) -> LiveGroup:
         """The group and its members in the terms of the classic protocol, whichever they use."""
         if not self.uses_consumer_protocol:
             return self._classic
@@ -120,7 +120,7 @@ class RunningGroup:
         """Queue the event that ``make`` builds from a call number, and return its reply.
 
         Raises:
-            Refused: This member no longer coordinates the group, or its log refused a record.
+            KafkaRefusal: This member no longer coordinates the group, or its log refused a record.
         """
         if self._ended is not None:
             raise self._ended
@@ -165,7 +165,7 @@ class RunningGroup:
         """Whether the log refused a record, so that the state in memory is not the durable one."""
         return self._ended is not None and self._ended.reason is not Error.NOT_LEADER_OR_FOLLOWER
 
-    def end(self, refused: Refused) -> None:
+    def end(self, refused: KafkaRefusal) -> None:
         """Stop and fail all waiting calls: the log has a new leader or refused a record."""
         self._ended = refused
         if self._task is not None:
@@ -183,7 +183,7 @@ class RunningGroup:
         try:
             while not self.is_idle:
                 await self._take(await self._next())
-        except Refused as refused:
+        except KafkaRefusal as refused:
             self.end(refused)
             if self.has_failed:
                 _log.error("group %r starts again from its last record: %s", self.name, refused)
@@ -248,7 +248,7 @@ class RunningGroup:
                 # In a large group, each new target takes milliseconds to compute.
                 await self._runtime.sleep_ms(0)
         if changes:
-            self._classic = Group(generation=self._classic.generation)
+            self._classic = LiveGroup(generation=self._classic.generation)
             records = [record for change in changes for record in self._records(change)]
             await self._retry(functools.partial(self.log.record_members, records))
         for event, answer in zip(events, answers, strict=True):
@@ -284,20 +284,20 @@ class RunningGroup:
             future.set_result(answer)
 
     async def _retry(self, act: Callable[[], Awaitable[None]]) -> None:
-        """Retry ``act`` until it succeeds. Raise Refused for errors that a retry cannot fix."""
+        """Retry ``act`` until it succeeds. Raise KafkaRefusal for errors that a retry cannot fix."""
         backoff = Backoff(self._runtime)
         while True:
             try:
                 await act()
                 return
-            except Refused as refused:
+            except KafkaRefusal as refused:
                 if refused.reason not in (Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT):
                     raise
                 _log.warning("group %s waits for its log: %s", self.name, refused)
                 await backoff.pause()
 
 
-class Coordinator:
+class GroupCoordinator:
     """Runs all consumer groups that this member coordinates. Call ``start``, then ``close``."""
 
     def __init__(
@@ -324,7 +324,7 @@ class Coordinator:
             self._end(home)
 
     def find(self, name: str) -> RunningGroup:
-        """Return the group, loading it if needed. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group, loading it if needed. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER."""
         home = self._groups.log_of(name)
         running = self._homes.setdefault(home, {})
         if name not in running or running[name].has_failed:
@@ -370,6 +370,8 @@ class Coordinator:
         self._end(home)
 
     def _end(self, home: GroupLog) -> None:
-        refused = Refused(Error.NOT_LEADER_OR_FOLLOWER, "another member coordinates this group now")
+        refused = KafkaRefusal(
+            Error.NOT_LEADER_OR_FOLLOWER, "another member coordinates this group now"
+        )
         for running in self._homes.pop(home, {}).values():
             running.end(refused)

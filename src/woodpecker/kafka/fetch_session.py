@@ -14,7 +14,7 @@ from itertools import compress, count
 from operator import ne
 from typing import cast
 
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.encoded import Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest
@@ -58,7 +58,7 @@ class FetchSession:
         """Apply a request to the session, and return all the partitions that it stands for.
 
         Raises:
-            Refused: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH.
+            KafkaRefusal: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH.
         """
         named = [
             (topic.topic, cast("Rows[FetchPartition]", topic.partitions))
@@ -73,9 +73,11 @@ class FetchSession:
             self.id = self._last_id = _following(self._last_id)
             self._version = version
         elif not self.id or request.session_id != self.id or version != self._version:
-            raise Refused(Error.FETCH_SESSION_ID_NOT_FOUND, "this connection has no such session")
+            raise KafkaRefusal(
+                Error.FETCH_SESSION_ID_NOT_FOUND, "this connection has no such session"
+            )
         elif epoch != self._next_epoch:
-            raise Refused(Error.INVALID_FETCH_SESSION_EPOCH, f"expected is {self._next_epoch}")
+            raise KafkaRefusal(Error.INVALID_FETCH_SESSION_EPOCH, f"expected is {self._next_epoch}")
         self._next_epoch = _following(epoch)
         self._add(named)
         if epoch != NEW_EPOCH:
@@ -83,7 +85,7 @@ class FetchSession:
                 self._forget(topic.topic, topic.partitions)
         if not _fits((name, len(topic.asked)) for name, topic in self._topics.items()):
             self._close()
-            raise Refused(Error.FETCH_SESSION_ID_NOT_FOUND, "the session has grown too large")
+            raise KafkaRefusal(Error.FETCH_SESSION_ID_NOT_FOUND, "the session has grown too large")
         return [(name, topic.rows()) for name, topic in self._topics.items()]
 
     def respond(self, name: str, idle: Sequence[bytes | None], served: Sequence[int]) -> list[int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.errors import Error
 
 WINDOW_MS = 60_000
@@ -31,13 +31,15 @@ class LimitLog:
         self._written: set[tuple[str, Error]] = set()
         self._until_ms = 0.0
 
-    def write(self, now_ms: float, session: Session, topic: str, error: Error, reason: str) -> None:
+    def write(
+        self, now_ms: float, session: KafkaConnectionState, topic: str, error: Error, reason: str
+    ) -> None:
         """Log the refusal, unless it is routine or was logged within the last minute."""
         if error in LOGGED:
             self.write_any(now_ms, session, f"topic {topic[:300]!r}", error, reason)
 
     def write_any(
-        self, now_ms: float, session: Session, subject: str, error: Error, reason: str
+        self, now_ms: float, session: KafkaConnectionState, subject: str, error: Error, reason: str
     ) -> None:
         """Log any refusal, unless it was logged within the last minute."""
         if now_ms >= self._until_ms:

@@ -1,7 +1,7 @@
 """The interfaces through which the Kafka broker uses the streaming node in its own process.
 
 Offsets count records and never change, but transactions and compaction leave gaps. Whatever is
-acknowledged is durable. Every refusal is a ``Refused`` that carries Kafka's error code.
+acknowledged is durable. Every refusal is a ``KafkaRefusal`` that carries Kafka's error code.
 
 A ``Partition`` or ``GroupLog`` is valid for one term of its leader, so ask for it again after
 NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is thread-safe.
@@ -9,9 +9,8 @@ NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is t
 
 from __future__ import annotations
 
-import asyncio
 import re
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -43,13 +42,13 @@ __all__ = [
     "Fetched",
     "GroupLog",
     "Groups",
+    "KafkaRefusal",
     "NewBatch",
     "Partition",
     "PartitionInfo",
     "PartitionLog",
     "Partitions",
     "Reason",
-    "Refused",
     "StoredBatch",
     "TimedOffset",
     "Topic",
@@ -74,7 +73,7 @@ def is_name(name: str) -> bool:
 
 
 class Reason:
-    """Keeps the former names of the codes in ``Refused.reason``. New code uses ``Error``."""
+    """Keeps the former names of the codes in ``KafkaRefusal.reason``. New code uses ``Error``."""
 
     NOT_LEADER = Error.NOT_LEADER_OR_FOLLOWER
     LATER = Error.LEADER_NOT_AVAILABLE
@@ -95,7 +94,7 @@ class Reason:
     CORRUPT = Error.CORRUPT_MESSAGE
 
 
-class Refused(Exception):
+class KafkaRefusal(Exception):
     """Reports that a request was not carried out, or that its outcome is unknown.
 
     After NOT_LEADER_OR_FOLLOWER and LEADER_NOT_AVAILABLE nothing was done. After REQUEST_TIMED_OUT
@@ -149,7 +148,7 @@ class Topic:
 class Topics(Protocol):
     """Finds and manages the topics of the whole service, whichever node leads them.
 
-    Every method can raise Refused with LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT.
+    Every method can raise KafkaRefusal with LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT.
     """
 
     async def list(self) -> Sequence[Topic]:
@@ -167,18 +166,18 @@ class Topics(Protocol):
         Unknown settings are stored and shown.
 
         Raises:
-            Refused: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS or
+            KafkaRefusal: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS or
                 INVALID_CONFIG.
         """
 
     async def delete(self, name: str) -> None:
-        """Delete a topic with all its partitions. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Delete a topic with all its partitions. Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION."""
 
     async def grow(self, name: str, partitions: int) -> Topic:
         """Raise the number of a topic's partitions to ``partitions``.
 
         Raises:
-            Refused: UNKNOWN_TOPIC_OR_PARTITION, or INVALID_PARTITIONS if the number would fall or
+            KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION, or INVALID_PARTITIONS if the number would fall or
                 the name of a new partition's channel is taken.
         """
 
@@ -186,7 +185,7 @@ class Topics(Protocol):
         """Change settings of a topic. A value of None restores the default.
 
         Raises:
-            Refused: UNKNOWN_TOPIC_OR_PARTITION or INVALID_CONFIG.
+            KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION or INVALID_CONFIG.
         """
 
 
@@ -290,7 +289,7 @@ class TimedOffset:
 
 
 class Outcome(Protocol):
-    """The future of a produced batch. It resolves to the base offset or raises Refused."""
+    """The future of a produced batch. It resolves to the base offset or raises KafkaRefusal."""
 
     def __await__(self) -> Generator[Any, None, int]: ...
 
@@ -298,7 +297,7 @@ class Outcome(Protocol):
         """Return whether the outcome is known."""
 
     def result(self) -> int:
-        """Return the base offset once the outcome is known. Raises: Refused."""
+        """Return the base offset once the outcome is known. Raises: KafkaRefusal."""
 
     def add_done_callback(self, told: Callable[[Any], object], /) -> None:
         """Call ``told`` when the outcome is known. It must not raise or produce a batch."""
@@ -318,7 +317,7 @@ class PartitionLog(Protocol):
 class Partition(Protocol):
     """Writes and reads a partition that this member leads, during one leader epoch.
 
-    Requests can raise Refused with NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or
+    Requests can raise KafkaRefusal with NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or
     UNKNOWN_TOPIC_OR_PARTITION.
     """
 
@@ -342,7 +341,7 @@ class Partition(Protocol):
         memory, so the caller must limit them for each connection.
 
         Raises:
-            Refused: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
+            KafkaRefusal: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
                 INVALID_PRODUCER_EPOCH, INVALID_TIMESTAMP, MESSAGE_TOO_LARGE or REQUEST_TIMED_OUT.
         """
 
@@ -373,7 +372,7 @@ class Partition(Protocol):
         ends at the last stable offset and leaves out aborted batches.
 
         Raises:
-            Refused: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
+            KafkaRefusal: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
         """
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
@@ -398,7 +397,7 @@ class Partition(Protocol):
         With ``committed``, only the records count that a fetch with ``committed`` returns.
 
         Raises:
-            Refused: CORRUPT_MESSAGE.
+            KafkaRefusal: CORRUPT_MESSAGE.
         """
 
     async def delete_records(self, before: int) -> int:
@@ -407,7 +406,7 @@ class Partition(Protocol):
         A value of -1 stands for the high watermark.
 
         Raises:
-            Refused: OFFSET_OUT_OF_RANGE.
+            KafkaRefusal: OFFSET_OUT_OF_RANGE.
         """
 
 
@@ -425,7 +424,7 @@ class Partitions(Protocol):
         """Return the partition if this member leads it. A known one is returned without waiting.
 
         Raises:
-            Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, or UNKNOWN_TOPIC_OR_PARTITION if
+            KafkaRefusal: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, or UNKNOWN_TOPIC_OR_PARTITION if
                 the stored metadata has no such partition.
         """
 
@@ -441,7 +440,7 @@ class ShareLog(Protocol):
         """The share groups as written so far."""
 
     async def allow_shares(self) -> None:
-        """Return when the log accepts their records. Raises: Refused."""
+        """Return when the log accepts their records. Raises: KafkaRefusal."""
 
     async def record_shares(self, records: Sequence[ShareRecord]) -> None:
         """Store changes after ``allow_shares``. They are applied before anything is awaited."""
@@ -453,7 +452,7 @@ class ShareLog(Protocol):
 class GroupLog(ShareLog, Protocol):
     """Stores the consumer groups that belong to one log, while this member leads that log.
 
-    Writes are durable when they return. Requests can raise Refused with NOT_LEADER_OR_FOLLOWER,
+    Writes are durable when they return. Requests can raise KafkaRefusal with NOT_LEADER_OR_FOLLOWER,
     LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
     """
 
@@ -500,7 +499,7 @@ class Groups(Protocol):
         """Return the name of the node that coordinates the group.
 
         Raises:
-            Refused: LEADER_NOT_AVAILABLE, if no node does at the moment.
+            KafkaRefusal: LEADER_NOT_AVAILABLE, if no node does at the moment.
         """
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
@@ -509,14 +508,14 @@ class Groups(Protocol):
         This waits while the coordinator moves.
 
         Raises:
-            Refused: LEADER_NOT_AVAILABLE.
+            KafkaRefusal: LEADER_NOT_AVAILABLE.
         """
 
     async def stable(self, group: str) -> Mapping[int, Committed | None]:
         """Do as ``committed``, but return None where a transaction has a pending offset [C75]."""
 
     def log_of(self, group: str) -> GroupLog:
-        """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group's log if it is led here. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER."""
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
         """Call ``on_led`` for each group log that this member leads, now and in the future.
@@ -548,7 +547,7 @@ class ProducerState:
 class Transactions(Protocol):
     """Coordinates the transactional ids whose logs this member leads, and checks writes.
 
-    Changes are durable when a method returns. Methods can raise Refused with
+    Changes are durable when a method returns. Methods can raise KafkaRefusal with
     NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
     Those that take a ``Holder`` can also raise INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING,
     INVALID_TXN_STATE and CONCURRENT_TRANSACTIONS.
@@ -558,7 +557,7 @@ class Transactions(Protocol):
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
 
     async def locate(self, topic: str, index: int) -> Participant:
-        """Return a partition as a participant. Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Return a partition as a participant. Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION."""
 
     async def locate_group(self, group: str) -> Participant:
         """Return a consumer group as a participant."""
@@ -585,12 +584,12 @@ class Transactions(Protocol):
     async def rows(self) -> Mapping[str, TransactionalId]:
         """Return the rows of all transactional ids that this member coordinates."""
 
-    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | Refused | None]:
+    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | KafkaRefusal | None]:
         """Return for each id its row, None if it has none, or why this member cannot tell."""
 
     async def producers(
         self, partitions: Sequence[tuple[str, int]]
-    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | Refused]:
+    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal]:
         """Return for each partition its producers, or why this member cannot tell."""
 
     async def abort_in(
@@ -601,7 +600,7 @@ class Transactions(Protocol):
         ``check`` gets the transactional id first, and may raise. Return that id.
 
         Raises:
-            Refused: INVALID_TXN_STATE if none is open, or if it has committed.
+            KafkaRefusal: INVALID_TXN_STATE if none is open, or if it has committed.
         """
 
 
@@ -634,7 +633,7 @@ class SharedPartition(Protocol):
     """
 
     topic: str
-    ended: Refused | None
+    ended: KafkaRefusal | None
 
     @property
     def lock_ms(self) -> int:
@@ -661,11 +660,11 @@ class SharedPartition(Protocol):
 
     def settle(
         self, dispositions: Mapping[Disposition, Sequence[Range]]
-    ) -> asyncio.Future[Refused | None]:
+    ) -> Awaitable[KafkaRefusal | None]:
         """Apply all acknowledgements or none. The future has None once they are durable.
 
         Raises:
-            Refused: INVALID_RECORD_STATE if the client lacks a lock, or the reason in ``ended``.
+            KafkaRefusal: INVALID_RECORD_STATE if the client lacks a lock, or the reason in ``ended``.
         """
 
     def close(self) -> None:
@@ -675,7 +674,7 @@ class SharedPartition(Protocol):
 class Queues(Protocol):
     """Manages the settings and queues of share groups, whichever members lead their logs.
 
-    Every method can raise Refused. ``vcid`` is that of the topic's partition 0, so that a topic
+    Every method can raise KafkaRefusal. ``vcid`` is that of the topic's partition 0, so that a topic
     that was recreated meanwhile is reported as UNKNOWN_TOPIC_OR_PARTITION.
     """
 

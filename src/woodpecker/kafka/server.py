@@ -13,7 +13,7 @@ from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.connection import BUFFER_BYTES, Answer, KafkaConnection
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -121,7 +121,7 @@ class KafkaServer:
             lambda: self._context.partitions.borrowed_bytes, self._context.limit_log,
         )  # fmt: skip
 
-    def _answer_for(self, session: Session) -> Answer:
+    def _answer_for(self, session: KafkaConnectionState) -> Answer:
         context = replace(self._context, session=session)
         return functools.partial(answer, replace(context, topics=SeenTopics(context)))
 

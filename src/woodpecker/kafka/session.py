@@ -17,7 +17,7 @@ from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
 
 @dataclass(slots=True, kw_only=True)
-class Session:
+class KafkaConnectionState:
     """Remembers who the client of one connection is, and the order of its producers' batches.
 
     Attributes:

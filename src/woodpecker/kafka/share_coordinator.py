@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
 from woodpecker.kafka.groups.share import as_consumers, starts_of
-from woodpecker.kafka.groups.values import Group
-from woodpecker.kafka.ports import Queues, Refused, ShareLog
+from woodpecker.kafka.groups.values import LiveGroup
+from woodpecker.kafka.ports import KafkaRefusal, Queues, ShareLog
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -26,7 +26,7 @@ SWEEP_MS = 60_000
 
 @dataclass(frozen=True, slots=True)
 class _Opening:
-    task: asyncio.Task[Refused | None]
+    task: asyncio.Task[KafkaRefusal | None]
     started_ms: float
 
 
@@ -45,7 +45,7 @@ class ShareState:
         self.has_had_members = False
         self.session_ends_ms: dict[str, float] = {}
         self.openings: dict[str, _Opening] = {}
-        self.running: dict[asyncio.Task[Refused | None], None] = {}
+        self.running: dict[asyncio.Task[KafkaRefusal | None], None] = {}
 
     def expire(self, now_ms: float) -> None:
         """Remove the members that have stopped sending heartbeats."""
@@ -109,7 +109,7 @@ class RunningShareGroup:
         """The group's row as written so far."""
         return self.log.share_groups.get(self.name) or ShareGroup()
 
-    def as_consumers(self) -> tuple[Group, StoredGroup]:
+    def as_consumers(self) -> tuple[LiveGroup, StoredGroup]:
         """Return the group in the form in which ``GroupAccess`` judges it."""
         return as_consumers(self.state.members, [one.vcid for one in self.stored.topics.values()])
 
@@ -119,7 +119,7 @@ class RunningShareGroup:
         The work continues in the background otherwise.
 
         Raises:
-            Refused: The last attempt has failed. The next call tries again.
+            KafkaRefusal: The last attempt has failed. The next call tries again.
         """
         tasks = {topic[0]: self._opening(topic).task for topic in topics}
         with suppress(TimeoutError):
@@ -129,7 +129,7 @@ class RunningShareGroup:
         for name, task in tasks.items():
             if task.done() and (refused := task.result()) is not None:
                 self.state.openings.pop(name, None)
-                raise Refused(refused.reason, refused.message)
+                raise KafkaRefusal(refused.reason, refused.message)
         return all(task.done() for task in tasks.values())
 
     async def note_topic(self, name: str, vcid: int) -> SharedTopic:
@@ -141,7 +141,7 @@ class RunningShareGroup:
         return known
 
     async def set_topic(self, name: str, topic: SharedTopic | None) -> None:
-        """Store or remove a topic of the group. Raises: Refused."""
+        """Store or remove a topic of the group. Raises: KafkaRefusal."""
         await self.log.allow_shares()
         await self.log.record_shares([SetSharedTopic(group=self.name, name=name, topic=topic)])
 
@@ -163,13 +163,13 @@ class RunningShareGroup:
             known = self.state.openings[name] = _Opening(task, now_ms)
         return known
 
-    async def _try_to_open(self, topic: MatchedTopic) -> Refused | None:
+    async def _try_to_open(self, topic: MatchedTopic) -> KafkaRefusal | None:
         """Return a refusal instead of raising it, because nobody may be waiting any more."""
         try:
             async with self.state.lock:
                 if self.stored.is_created:
                     await self._open(*topic)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             return refused
         return None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from woodpecker.kafka.ports import Refused, SharedPartition
+from woodpecker.kafka.ports import KafkaRefusal, SharedPartition
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.queue_records import Disposition
@@ -44,12 +44,12 @@ class ShareSession:
         self._owner, self._epoch = (group, member), api.OPEN + 1
 
     def advance(self, group: str, member: str, epoch: int) -> None:
-        """Count a request that continues or ends the session. Raises: Refused."""
+        """Count a request that continues or ends the session. Raises: KafkaRefusal."""
         if epoch != api.OPEN and self._owner != (group, member):
-            raise Refused(Error.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
+            raise KafkaRefusal(Error.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
         if epoch == api.OPEN or epoch not in (self._epoch, api.CLOSE):
             text = f"the session's next epoch is {self._epoch}, not {epoch}"
-            raise Refused(Error.INVALID_SHARE_SESSION_EPOCH, text)
+            raise KafkaRefusal(Error.INVALID_SHARE_SESSION_EPOCH, text)
         self._epoch = self._epoch % EPOCH_MAX + 1
 
     def detach(self, key: Key) -> None:
@@ -77,17 +77,19 @@ class ShareSession:
 def dispositions_of(
     batches: Sequence[api.AcknowledgementBatch], *, may_renew: bool
 ) -> dict[Disposition, list[Range]]:
-    """Return the ranges of offsets for each kind of acknowledgement. Raises: Refused."""
+    """Return the ranges of offsets for each kind of acknowledgement. Raises: KafkaRefusal."""
     found: dict[Disposition, list[Range]] = {}
     reached = 0
     for batch in batches:
         first, end, types = batch.first_offset, batch.last_offset + 1, batch.acknowledge_types
         if not reached <= first < end or len(types) not in (1, end - first):
             text = "acknowledgements must ascend, with one type for a batch or for each offset"
-            raise Refused(Error.INVALID_REQUEST, text)
+            raise KafkaRefusal(Error.INVALID_REQUEST, text)
         for kind, run in groupby(types):
             if kind not in _DISPOSITIONS or (kind == api.RENEW and not may_renew):
-                raise Refused(Error.INVALID_REQUEST, f"this request has no acknowledge type {kind}")
+                raise KafkaRefusal(
+                    Error.INVALID_REQUEST, f"this request has no acknowledge type {kind}"
+                )
             reached = end if len(types) == 1 else first + len(list(run))
             found.setdefault(_DISPOSITIONS[kind], []).append((first, reached))
             first = reached

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS
@@ -62,17 +62,21 @@ def start_of(settings: Mapping[str, str], now_ms: int) -> int:
 
 
 def check(changes: Mapping[str, str | None], stored: Mapping[str, str]) -> None:
-    """Raise Refused unless all changes can be applied. None restores a default."""
+    """Raise KafkaRefusal unless all changes can be applied. None restores a default."""
     given = {name: value for name, value in changes.items() if value is not None}
     for name, value in given.items():
         if name not in SETTINGS:
             text = f"{name[:200]} is not supported; a group has the settings {', '.join(SETTINGS)}"
-            raise Refused(Error.INVALID_CONFIG, text)
+            raise KafkaRefusal(Error.INVALID_CONFIG, text)
         if expected := _expected(name, value):
-            raise Refused(Error.INVALID_CONFIG, f"{name} must be {expected}, not {value[:200]!r}")
+            raise KafkaRefusal(
+                Error.INVALID_CONFIG, f"{name} must be {expected}, not {value[:200]!r}"
+            )
     after = {name: value for name, value in stored.items() if name not in changes} | given
     if number_of(after, SESSION_MS) <= number_of(after, HEARTBEAT_MS):
-        raise Refused(Error.INVALID_CONFIG, f"{SESSION_MS} must be greater than {HEARTBEAT_MS}")
+        raise KafkaRefusal(
+            Error.INVALID_CONFIG, f"{SESSION_MS} must be greater than {HEARTBEAT_MS}"
+        )
 
 
 def _expected(name: str, value: str) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from woodpecker.kafka.ports import Refused, Topics
+from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -26,13 +26,13 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     It uses RE2 like Kafka, because with Python's ``re`` one bad pattern could stall the node.
 
     Raises:
-        Refused: INVALID_REGULAR_EXPRESSION.
+        KafkaRefusal: INVALID_REGULAR_EXPRESSION.
     """
     try:
         import re2  # noqa: PLC0415  older installations of the extra lack it
     except ImportError:
         text = "subscribing by pattern needs RE2 on the server: pip install google-re2"
-        raise Refused(Error.INVALID_REGULAR_EXPRESSION, text) from None
+        raise KafkaRefusal(Error.INVALID_REGULAR_EXPRESSION, text) from None
     options = re2.Options()
     options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY_BYTES
     try:
@@ -41,7 +41,7 @@ def matcher(pattern: str) -> Callable[[str], bool]:
         reason = error.args[0]
         reason = reason.decode(errors="replace") if isinstance(reason, bytes) else reason
         text = f"{pattern[:200]!r} is not a valid pattern for RE2: {reason:.200}"
-        raise Refused(Error.INVALID_REGULAR_EXPRESSION, text) from None
+        raise KafkaRefusal(Error.INVALID_REGULAR_EXPRESSION, text) from None
     return lambda name: compiled.fullmatch(name) is not None
 
 
@@ -53,7 +53,7 @@ class _Found:
 
 @dataclass(slots=True)
 class _Lookup:
-    task: asyncio.Task[_Found | Refused]
+    task: asyncio.Task[_Found | KafkaRefusal]
     started_ms: float
 
     def is_expired(self, now_ms: float) -> bool:
@@ -62,7 +62,7 @@ class _Lookup:
         if self.task.cancelled() or self.task.exception() is not None:
             return True
         found = self.task.result()
-        count = 0 if isinstance(found, Refused) else found.examined
+        count = 0 if isinstance(found, KafkaRefusal) else found.examined
         kept_ms = min(max(KEPT_MIN_MS, KEPT_MS_PER_TOPIC * count), KEPT_MAX_MS)
         return now_ms >= self.started_ms + kept_ms
 
@@ -90,7 +90,7 @@ class TopicMatcher:
             is_new: The client has just subscribed, and may have just created the topics.
 
         Raises:
-            Refused: The topics cannot be looked up, or the pattern is invalid.
+            KafkaRefusal: The topics cannot be looked up, or the pattern is invalid.
         """
         now_ms = runtime.monotonic_ms()
         if now_ms >= self._sweep_ms:
@@ -101,8 +101,8 @@ class TopicMatcher:
             task = runtime.spawn(_look_up(names, pattern, topics), "kafka subscribed topics")
             known = self._lookups[names, pattern] = _Lookup(task, now_ms)
         found = await asyncio.shield(known.task)
-        if isinstance(found, Refused):
-            raise Refused(found.reason, found.message)
+        if isinstance(found, KafkaRefusal):
+            raise KafkaRefusal(found.reason, found.message)
         return found.topics
 
     async def close(self) -> None:
@@ -110,7 +110,7 @@ class TopicMatcher:
         await cancel_and_wait(*(one.task for one in self._lookups.values()))
 
 
-async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | Refused:
+async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | KafkaRefusal:
     """Return a refusal instead of raising it, because nobody may be waiting any more."""
     try:
         if pattern:
@@ -119,7 +119,7 @@ async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Fou
             examined = len(listed)
         else:
             found, examined = list(await topics.find(names)), len(names)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return refused
     matched = sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
     return _Found(matched, examined)

@@ -25,7 +25,7 @@ class TopicNames:
             topics: All topics of the service, not only those that one user sees.
 
         Raises:
-            Refused: The topics cannot be listed.
+            KafkaRefusal: The topics cannot be listed.
         """
         if not all(vcid in self._names for vcid in vcids):
             listed = {

@@ -13,7 +13,7 @@ from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
-from woodpecker.kafka.ports import BatchRules, Refused
+from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import AHEAD_MS
 from woodpecker.streaming.core.records import VchannelRecord
@@ -167,7 +167,7 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
             send them back unchanged.
 
     Raises:
-        Refused: INVALID_CONFIG, with the name of the setting.
+        KafkaRefusal: INVALID_CONFIG, with the name of the setting.
     """
     for name, value in given.items():
         if value is None or (stored is not None and stored.get(name) == value):
@@ -176,11 +176,11 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
         if not problem and name == OWN_LOG and stored is not None:
             problem = "can only be set when the topic is created"
         if problem:
-            raise Refused(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
+            raise KafkaRefusal(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
     before = stored or {}
     after = {name: value for name, value in {**before, **given}.items() if value is not None}
     if problem := lag_problem(attributes_of(before), attributes_of(after)):
-        raise Refused(Error.INVALID_CONFIG, problem)
+        raise KafkaRefusal(Error.INVALID_CONFIG, problem)
 
 
 def _problem(name: str, value: str) -> str:

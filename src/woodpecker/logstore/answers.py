@@ -4,21 +4,29 @@ from __future__ import annotations
 
 from woodpecker.codec.messages import RefusedReply
 from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.replica import Target, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 
 _MEANING = {
-    Verdict.FENCED: (Fenced.code, "another writer has ended this segment"),
-    Verdict.GONE: (NotFound.code, "sealed or deleted: the manifest has its current state"),
-    Verdict.FOREIGN: (Conflict.code, "meant for another incarnation of this node"),
-    Verdict.RETIRED: (Unavailable.code, "this copy has lost records and takes no more blocks"),
-    Verdict.GAP: (Conflict.code, "blocks before this one are missing here"),
-    Verdict.MISMATCH: (Conflict.code, "the request conflicts with what this node has stored"),
-    Verdict.NOT_FENCED: (Conflict.code, "only a fenced copy is repaired"),
+    ReplicaVerdict.FENCED: (Fenced.code, "another writer has ended this segment"),
+    ReplicaVerdict.GONE: (NotFound.code, "sealed or deleted: the manifest has its current state"),
+    ReplicaVerdict.FOREIGN: (Conflict.code, "meant for another incarnation of this node"),
+    ReplicaVerdict.RETIRED: (
+        Unavailable.code,
+        "this copy has lost records and takes no more blocks",
+    ),
+    ReplicaVerdict.GAP: (Conflict.code, "blocks before this one are missing here"),
+    ReplicaVerdict.MISMATCH: (
+        Conflict.code,
+        "the request conflicts with what this node has stored",
+    ),
+    ReplicaVerdict.NOT_FENCED: (Conflict.code, "only a fenced copy is repaired"),
 }
 
 
-def by_verdict(node: str, target: Target, verdict: Verdict, last: int = NO_BLOCK) -> RefusedReply:
+def by_verdict(
+    node: str, target: Target, verdict: ReplicaVerdict, last: int = NO_BLOCK
+) -> RefusedReply:
     """The copy's rules refuse."""
     code, meaning = _MEANING[verdict]
     return RefusedReply(

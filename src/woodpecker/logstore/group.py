@@ -40,7 +40,7 @@ class Stage:
             self.free_at = 0
 
 
-class Group:
+class WriteGroup:
     """Records on their way to ``offset`` of journal file ``file``."""
 
     __slots__ = ("_at", "_from", "_head", "_stage", "_view", "done", "file", "offset", "parts",

@@ -26,7 +26,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.logstore.block_index import Place as RecordPlace
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk import Disk, JournalFile
-from woodpecker.logstore.group import Done, Group, Stage
+from woodpecker.logstore.group import Done, Stage, WriteGroup
 from woodpecker.runtime.runtime import Runtime
 
 GROUP_BYTES = 8 << 20  # a group stops growing at this size
@@ -87,9 +87,9 @@ class Journal:
         self._end = 0  # offset after all finished groups in the current file; 0 if not started
         self._seed = seed_of(state.incarnations[0], next_file)
         self._stage = Stage(buffers)
-        self._open: Group | None = None
-        self._waiting: deque[Group] = deque()  # the open group is the last of these
-        self._at_disk: deque[Group] = deque()
+        self._open: WriteGroup | None = None
+        self._waiting: deque[WriteGroup] = deque()  # the open group is the last of these
+        self._at_disk: deque[WriteGroup] = deque()
         self._telling: list[Done] | None = None  # a group's callbacks, while they are being called
         self._is_scheduled = False
         self._is_settling = False
@@ -208,7 +208,7 @@ class Journal:
         self._next_record = number + 1
         return number
 
-    def _group(self, payload_bytes: int, *, in_place: bool) -> Group:
+    def _group(self, payload_bytes: int, *, in_place: bool) -> WriteGroup:
         """Return the group for the next record, starting a new group or file if necessary."""
         if self.failure is not None:
             raise self.failure
@@ -220,7 +220,7 @@ class Journal:
             self._finish_open()
         if self._end + padded(RECORD_BYTES + payload_bytes) + UNIT_BYTES > self._file_bytes:
             self._begin_next_file()
-        group = self._open = Group(self.current, self._end, self._stage)
+        group = self._open = WriteGroup(self.current, self._end, self._stage)
         if not self._end:
             group.put_header(self._file_header())
             self._end = UNIT_BYTES
@@ -253,7 +253,7 @@ class Journal:
             )
         )
 
-    def _added(self, group: Group, payload_bytes: int, done: Done | None) -> None:
+    def _added(self, group: WriteGroup, payload_bytes: int, done: Done | None) -> None:
         group.payload_bytes += payload_bytes
         group.records += 1
         self.queued_bytes += payload_bytes
@@ -283,7 +283,7 @@ class Journal:
             else:
                 future.add_done_callback(partial(self._written, group, began_ms))
 
-    def _written(self, group: Group, began_ms: float, future: asyncio.Future[None]) -> None:
+    def _written(self, group: WriteGroup, began_ms: float, future: asyncio.Future[None]) -> None:
         error = None if future.cancelled() else future.exception()
         if self.failure is not None:
             return
@@ -317,7 +317,7 @@ class Journal:
             self._tell(group, self.failure)
         self._on_failure(error)
 
-    def _tell(self, group: Group, error: Exception | None) -> None:
+    def _tell(self, group: WriteGroup, error: Exception | None) -> None:
         """Call a group's callbacks. One that raises does not stop the others."""
         self._telling = group.done
         for done in group.done:  # callbacks may append to this list

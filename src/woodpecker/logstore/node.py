@@ -50,7 +50,7 @@ from woodpecker.logstore.reading import Reading
 from woodpecker.logstore.replay import Replayed, replay, store_identity
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.logstore.tail_cache import TailCache
-from woodpecker.logstore.upkeep import Upkeep
+from woodpecker.logstore.upkeep import JournalUpkeep
 from woodpecker.logstore.writing import Writing
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Event
@@ -102,7 +102,7 @@ class Node:
         self.reading = Reading(
             self.copies, self.cache, replayed.files, self.identity, settings, runtime, observer
         )
-        self.upkeep = Upkeep(
+        self.upkeep = JournalUpkeep(
             disk, self.journal, self.copies, self.reading, state, settings, runtime
         )
         self.writing = Writing(

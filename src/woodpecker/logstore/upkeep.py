@@ -32,7 +32,7 @@ FINE, SOFT, HARD = 0, 1, 2
 _log = logging.getLogger("woodpecker.logstore")
 
 
-class Upkeep:
+class JournalUpkeep:
     """Keeps the journal writable and small, one step at a time. Start ``run`` as a task.
 
     - It creates the next file before the current one is full. If there is no space for it, blocks

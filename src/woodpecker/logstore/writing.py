@@ -25,8 +25,8 @@ from woodpecker.core.replica import (
     Decision,
     FenceMark,
     Replica,
+    ReplicaVerdict,
     Target,
-    Verdict,
     answers_writer,
     is_voting,
     on_append,
@@ -45,7 +45,7 @@ from woodpecker.logstore.journal import LARGE_BYTES, Journal
 from woodpecker.logstore.reading import Reading
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.logstore.tail_cache import TailCache
-from woodpecker.logstore.upkeep import Upkeep
+from woodpecker.logstore.upkeep import JournalUpkeep
 from woodpecker.rpc.base import Responder
 from woodpecker.runtime.runtime import Runtime
 
@@ -77,7 +77,7 @@ class Writing:
         cache: TailCache,
         buffers: Buffers,
         journal: Journal,
-        upkeep: Upkeep,
+        upkeep: JournalUpkeep,
         reading: Reading,
         appeared: Callable[[HeldLog], None],
     ) -> None:
@@ -127,7 +127,7 @@ class Writing:
             target,
             _block_in(header),
         )
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             if copy is not None:
                 # Record that the writer is alive, even if there is no space for its block.
                 copy.heard_ms = self._runtime.monotonic_ms()
@@ -136,7 +136,7 @@ class Writing:
             self._store(Kind.BLOCK, copy, decision, header, payload,
                         partial(self._block_synced, copy, header.number, responder))  # fmt: skip
             self.appended += 1
-        elif decision.verdict is Verdict.WAIT:
+        elif decision.verdict is ReplicaVerdict.WAIT:
             assert copy is not None
             copy.heard_ms = self._runtime.monotonic_ms()
             self._journal.when_synced(partial(self._block_synced, copy, header.number, responder))
@@ -154,11 +154,11 @@ class Writing:
             return
         copy.replica = on_synced(copy.replica, block=number)
         if copy.is_dropped:
-            self._answer_verdict(responder, copy, Verdict.GONE)
+            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
         elif answers_writer(copy.replica):
             responder.reply(Appended(number=number, pressure=self._upkeep.pressure))
         else:
-            self._answer_verdict(responder, copy, Verdict.FENCED)
+            self._answer_verdict(responder, copy, ReplicaVerdict.FENCED)
         self._reading.progressed(copy)
 
     def advance(self, request: Advance, _payload: memoryview, responder: Responder) -> None:
@@ -195,7 +195,7 @@ class Writing:
             target,
             mark,
         )
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             copy = copy or self._new_copy(target, request.name, decision)
             done = partial(self._fence_synced, copy, responder)
             self._put(Kind.FENCE, copy, encode_fence(mark), done)
@@ -204,7 +204,7 @@ class Writing:
             self.fenced += 1
             self._reading.news(target.log_id, target.segment_id)
             self._appeared(copy.log)
-        elif decision.verdict is Verdict.WAIT:
+        elif decision.verdict is ReplicaVerdict.WAIT:
             assert copy is not None
             self._journal.when_synced(partial(self._vote, copy, responder))
         else:
@@ -219,7 +219,7 @@ class Writing:
         if error is not None:
             responder.reply(by_error(error))
         elif copy.is_dropped:
-            self._answer_verdict(responder, copy, Verdict.GONE)
+            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
         elif not is_voting(copy.replica):
             # Repaired blocks are queued after the fence, so wait for them too.
             self._journal.when_synced(partial(self._vote, copy, responder))
@@ -247,13 +247,13 @@ class Writing:
             _block_in(header),
             request.end,
         )
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             assert copy is not None
             self._admit(copy, len(payload), self._upkeep.admits_repair(len(payload)))
             self._store(Kind.REPAIRED, copy, decision, header, payload,
                         partial(self._repair_synced, copy, header.number, responder))  # fmt: skip
             self.repaired += 1
-        elif decision.verdict is Verdict.WAIT:
+        elif decision.verdict is ReplicaVerdict.WAIT:
             assert copy is not None
             self._journal.when_synced(partial(self._repair_synced, copy, header.number, responder))
         else:
@@ -267,7 +267,7 @@ class Writing:
             return
         copy.replica = on_synced(copy.replica, block=number)
         if copy.is_dropped:
-            self._answer_verdict(responder, copy, Verdict.GONE)
+            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
         else:
             responder.reply(Stored(number=number))
         self._reading.progressed(copy)
@@ -374,7 +374,7 @@ class Writing:
         self.refused += 1
         responder.reply(by_verdict(self._identity.node, target, decision.verdict, decision.last))
 
-    def _answer_verdict(self, responder: Responder, copy: Copy, verdict: Verdict) -> None:
+    def _answer_verdict(self, responder: Responder, copy: Copy, verdict: ReplicaVerdict) -> None:
         self.refused += 1
         replica = copy.replica
         target = Target(

@@ -19,7 +19,7 @@ from woodpecker.metadata.poller import ChangePoller
 from woodpecker.metadata.reserve import DiskReserve
 from woodpecker.metadata.sqlite_file import RecordDatabase
 from woodpecker.metadata.sqlite_readonly import ReadOnlyDatabase
-from woodpecker.metadata.worker import Job, Outcome, Worker
+from woodpecker.metadata.worker import DatabaseThread, Job, Outcome
 from woodpecker.runtime.runtime import Runtime
 
 BUSY_MS = 2000
@@ -54,7 +54,7 @@ class SqliteMetadata(LeasesAsRecords):
         self._read_only = read_only
         self._busy_ms = busy_ms
         self._leases = RecordLeases(self, runtime)
-        self._worker = Worker(f"woodpecker-sqlite {self._path.name}", self._together)
+        self._worker = DatabaseThread(f"woodpecker-sqlite {self._path.name}", self._together)
         self._database: _Database | None = None  # the worker's own
         self._waits = ChangePoller(self._changed_versions, runtime)
         self._marker: tuple[int, int] | None = None  # the worker's own

@@ -62,7 +62,7 @@ class Job:
             self.future.set_exception(outcome.error)
 
 
-class Worker:
+class DatabaseThread:
     """One daemon thread, started by the first call; calls of any event loop keep their order.
 
     Cancelling a call does not stop it: it runs, and its result is dropped.

@@ -29,7 +29,7 @@ _WITH_PAYLOAD = (Append, Repair)
 Send = Callable[[bytes, Sequence[Buffer]], None]
 
 
-class Load:
+class RequestLoad:
     """The total bytes of unanswered requests across several connections."""
 
     __slots__ = ("bytes",)
@@ -53,7 +53,7 @@ class Dispatcher:
     """
 
     def __init__(
-        self, handler: Handler, send: Send, relieved: Callable[[], None], load: Load
+        self, handler: Handler, send: Send, relieved: Callable[[], None], load: RequestLoad
     ) -> None:
         self._handler = handler
         self._send = send

@@ -22,7 +22,7 @@ from woodpecker.codec.messages import AnyMessage, Reply, Request, Welcome
 from woodpecker.errors import Closed, Corrupt, InvalidRequest, Unavailable
 from woodpecker.rpc.base import Answer, Handler, Told
 from woodpecker.rpc.calls import Calls, waiting
-from woodpecker.rpc.dispatcher import Dispatcher, Load
+from woodpecker.rpc.dispatcher import Dispatcher, RequestLoad
 from woodpecker.runtime.runtime import Runtime
 
 MAX_UNANSWERED_BYTES = 32 << 20
@@ -280,7 +280,7 @@ class _Line:
         self._network = network
         self._snapped = snapped
         self._context = contextvars.copy_context()
-        self._dispatcher = Dispatcher(server.handler, self._answer, self._relieved, Load())
+        self._dispatcher = Dispatcher(server.handler, self._answer, self._relieved, RequestLoad())
         self._parser = Parser(self._dispatcher.allocate)
         self.there = _Pipe(network, way, self._take, self._lost, server.context, self._is_full)
         self._back = _Pipe(network, way[::-1], received, self._lost, self._context, lambda: False)

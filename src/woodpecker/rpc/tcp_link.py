@@ -21,7 +21,7 @@ from woodpecker.rpc import hello
 from woodpecker.rpc.base import Answer, Told
 from woodpecker.rpc.calls import Calls, waiting
 from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp_stream import Stream
+from woodpecker.rpc.tcp_stream import TcpStream
 
 _REPLIES = frozenset(get_args(Reply)) - {Challenge, Welcome}
 _HELLO_ID = 1
@@ -49,7 +49,7 @@ class TcpLink:
         check: Callable[[Welcome, Hello, Challenge], None],
         ended: Callable[[TcpLink], None],
     ) -> None:
-        self.stream = Stream(self, settings, own_bytes, scratch)
+        self.stream = TcpStream(self, settings, own_bytes, scratch)
         self.stream.parser.max_meta_bytes = hello.MAX_HELLO_BYTES
         self.stream.parser.max_payload_bytes = 0
         self.greeted: asyncio.Future[None] = asyncio.get_running_loop().create_future()

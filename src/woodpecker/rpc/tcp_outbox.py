@@ -15,7 +15,7 @@ FULL_PARTS = 64  # frames of one turn do not wait for its end any more
 SLICE_BYTES = 64 << 10  # copied at most when the socket is full, and joined at most for TLS
 
 
-class Outbox:
+class TcpOutbox:
     """The sending half of one connection.
 
     The first frame after something was received leaves at once: the other side begins while we go on. Those that

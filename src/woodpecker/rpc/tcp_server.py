@@ -16,11 +16,11 @@ from woodpecker.errors import Corrupt, InvalidRequest, Overloaded, Unavailable
 from woodpecker.observability.refusals import Refusals
 from woodpecker.rpc import hello
 from woodpecker.rpc.base import Handler
-from woodpecker.rpc.dispatcher import Dispatcher, Load
+from woodpecker.rpc.dispatcher import Dispatcher, RequestLoad
 from woodpecker.rpc.handshake_limiter import HandshakeLimiter
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp_stream import Stream
+from woodpecker.rpc.tcp_stream import TcpStream
 from woodpecker.rpc.tls import Certificates
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -47,7 +47,7 @@ class TcpServer:
         self.runtime = runtime
         self.settings = settings
         self.keyring = keyring
-        self.load = Load()
+        self.load = RequestLoad()
         self.refusals = Refusals(runtime, "this node")
         self._tls = tls
         self._scratch = memoryview(bytearray(SCRATCH_BYTES))
@@ -223,7 +223,7 @@ class Connection:
         self._server = server
         self._host = host
         self._dispatcher = Dispatcher(server.handler, self._send, self._relieved, server.load)
-        self.stream = Stream(self, server.settings, self._dispatcher.allocate, scratch)
+        self.stream = TcpStream(self, server.settings, self._dispatcher.allocate, scratch)
         self.stream.parser.max_meta_bytes = hello.MAX_HELLO_BYTES
         self.stream.parser.max_payload_bytes = 0
         self.greeted = asyncio.Event()  # or ended before

@@ -12,7 +12,7 @@ from woodpecker.codec.frames import Allocate, Frame, Parser, encode
 from woodpecker.codec.messages import Ping
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp_outbox import Outbox
+from woodpecker.rpc.tcp_outbox import TcpOutbox
 
 _PING = encode(Ping())
 
@@ -33,7 +33,7 @@ class ConnectionUser(Protocol):
         """Handle the end of the connection. ``error`` is its cause, such as a bad frame or TLS."""
 
 
-class Stream(asyncio.BufferedProtocol):
+class TcpStream(asyncio.BufferedProtocol):
     """Sends and receives frames, and aborts the connection if the peer stops responding.
 
     It sends a ping when it is otherwise idle. Create it before the connection exists, and use it on
@@ -54,7 +54,7 @@ class Stream(asyncio.BufferedProtocol):
         self._owner = owner
         self._settings = settings
         self._transport: asyncio.Transport | None = None
-        self._outbox: Outbox | None = None
+        self._outbox: TcpOutbox | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._why = ""
         self._error: Exception | None = None
@@ -120,7 +120,7 @@ class Stream(asyncio.BufferedProtocol):
         """The connection is there."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's has another base
         _tune(transport.get_extra_info("socket"))
-        self._outbox = Outbox(self._transport, self._cannot_send)
+        self._outbox = TcpOutbox(self._transport, self._cannot_send)
         self._set_timer()
         if self._why:  # given up before it was there
             self._transport.abort()

@@ -18,7 +18,7 @@ FIRST_AHEAD = 2  # loads started for the first result; doubles with every result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load(Generic[T]):
+class PrefetchLoad(Generic[T]):
     """One load to come: how many bytes its result holds, and what starts it."""
 
     size_bytes: int
@@ -35,13 +35,15 @@ class Width:
 
 
 def in_order(
-    runtime: Runtime, loads: Iterable[Load[T]], *, max_loads: int, max_bytes: int
+    runtime: Runtime, loads: Iterable[PrefetchLoad[T]], *, max_loads: int, max_bytes: int
 ) -> AsyncIterator[T]:
     """Call ``in_width`` with a fixed width."""
     return in_width(runtime, loads, Width(loads=max_loads, bytes=max_bytes))
 
 
-async def in_width(runtime: Runtime, loads: Iterable[Load[T]], width: Width) -> AsyncIterator[T]:
+async def in_width(
+    runtime: Runtime, loads: Iterable[PrefetchLoad[T]], width: Width
+) -> AsyncIterator[T]:
     """Yield the results of ``loads`` in their order, while the next ones are under way.
 
     A gentle start means that whoever wants one result does not pay for many. A load that is larger

@@ -15,7 +15,7 @@ from woodpecker.core.window import (
 )
 from woodpecker.host.memory import Loan
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import Load, Width, closing, in_width
+from woodpecker.segments.prefetch import PrefetchLoad, Width, closing, in_width
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ class ReadAhead:
         return self._window.slots > USUAL_SLOTS
 
     async def in_order(
-        self, loads: Iterable[Load[T]], size_of: Callable[[T], int] | None = None
+        self, loads: Iterable[PrefetchLoad[T]], size_of: Callable[[T], int] | None = None
     ) -> AsyncIterator[T]:
         """Yield the results of ``loads`` in their order, as ``prefetch.in_order`` does.
 
@@ -50,7 +50,7 @@ class ReadAhead:
             width.loads = min(self._window.slots, USUAL_SLOTS + extra)
             width.bytes = width.loads * REQUEST_BYTES
 
-        async def timed(load: Load[T]) -> T:
+        async def timed(load: PrefetchLoad[T]) -> T:
             begin_ms, slots = self._runtime.monotonic_ms(), self._window.slots
             result = await load.start()
             self._window = after_request(
@@ -62,7 +62,9 @@ class ReadAhead:
             )
             return result
 
-        timed_loads = (Load(size_bytes=one.size_bytes, start=partial(timed, one)) for one in loads)
+        timed_loads = (
+            PrefetchLoad(size_bytes=one.size_bytes, start=partial(timed, one)) for one in loads
+        )
         try:
             fit()
             async with closing(in_width(self._runtime, timed_loads, width)) as results:

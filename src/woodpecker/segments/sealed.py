@@ -20,7 +20,7 @@ from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS
 from woodpecker.errors import Corrupt
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import SegmentRef
-from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
@@ -167,12 +167,12 @@ class SealedSource(ReadsAhead):
 
     # --- blocks ---
 
-    def _ranges(self, index: SealedIndex, first: int) -> Iterator[Load[list[Block]]]:
+    def _ranges(self, index: SealedIndex, first: int) -> Iterator[PrefetchLoad[list[Block]]]:
         max_bytes = RANGE_BYTES if self.ahead.is_wide else FIRST_RANGE_BYTES
         while first < len(index):
             end = index.run(first, max_bytes)
             size_bytes = index.span(first, end)[1]
-            yield Load(size_bytes=size_bytes, start=partial(self._fetch, index, first, end))
+            yield PrefetchLoad(size_bytes=size_bytes, start=partial(self._fetch, index, first, end))
             first = end
             max_bytes = min(2 * max_bytes, RANGE_BYTES)
 

@@ -31,7 +31,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
 from woodpecker.storage.local_pool import ThreadPool
-from woodpecker.storage.local_records import RECORD_SUFFIX, Records, Version
+from woodpecker.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
 from woodpecker.storage.names import byte_range, check_key, is_record
 
 PAGE_OBJECTS = 1000
@@ -57,7 +57,7 @@ class LocalObjectStore:
         self._runtime = runtime
         self._read_only = read_only
         self._directories = files.Directories(self._root)
-        self._records = Records(self._directories)
+        self._records = RecordFiles(self._directories)
         self._pool = ThreadPool(self.url, THREADS_MAX)
 
     @property

@@ -52,7 +52,7 @@ class Version:
         return f"{self.number}-{self.facts.etag}"
 
 
-class Records:
+class RecordFiles:
     """The versioned records below one root. All calls block."""
 
     def __init__(self, directories: Directories) -> None:

@@ -16,7 +16,7 @@ from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.ports import Connection, NewBatch, Refused
+from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.streaming import Standalone, StreamingClient
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -37,7 +37,7 @@ class Ports:
         while True:
             try:
                 return await self.partitions.open(topic, index)
-            except Refused:
+            except KafkaRefusal:
                 await asyncio.sleep(0.05)
 
 
@@ -98,7 +98,7 @@ async def _records(partition: LedPartition) -> dict[str, Any]:
         try:
             start = await partition.start_offset()
             break
-        except Refused:  # older messages are being counted
+        except KafkaRefusal:  # older messages are being counted
             await asyncio.sleep(0.05)
     at = start
     while at < await partition.end_offset():

@@ -13,7 +13,7 @@ from woodpecker.testing.virtual import on_virtual_time
 
 
 async def produce(client, lines, key=None, type=None):
-    request = sender.Request(
+    request = sender.ProduceOptions(
         name="c", source=lines, form=MessageFormat.JSONL, key_from=None, key=key, type=type,
         transaction=False, producer=None,
     )  # fmt: skip
@@ -21,7 +21,7 @@ async def produce(client, lines, key=None, type=None):
 
 
 async def consume(client, start="earliest", end="tail"):
-    request = message_output.Request(
+    request = message_output.ConsumeOptions(
         name="c", start=start, end=end, follow=False, type=None, key=None, properties=[],
         shape=Shape.LINES, limit=None, template="%k%y",
     )  # fmt: skip

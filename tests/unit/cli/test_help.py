@@ -10,7 +10,7 @@ import typer
 from typer.testing import CliRunner
 
 from woodpecker.cli import catalog
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.help import summary
 from woodpecker.cli.main import app
 from woodpecker.config import SETTINGS
@@ -78,7 +78,7 @@ def test_a_group_without_a_command_prints_its_help(path):
 
 
 def test_the_catalog_lists_every_command_that_its_modules_register():
-    registered = Group(help="")
+    registered = CommandGroup(help="")
     for source in {each.source for section in catalog.SECTIONS.values() for each in section}:
         if isinstance(source, str):
             import_module(f"woodpecker.cli.{source}").add_to(registered)

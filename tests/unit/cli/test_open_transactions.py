@@ -21,7 +21,7 @@ from woodpecker.testing.virtual import on_virtual_time
 
 
 def request_for(start=None, end="tail", name="t"):
-    return message_output.Request(
+    return message_output.ConsumeOptions(
         name=name, start=start, end=end, follow=False, type=None, key=None, properties=[],
         shape=Shape.LINES, limit=None,
     )  # fmt: skip

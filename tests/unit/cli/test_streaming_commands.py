@@ -19,7 +19,7 @@ from woodpecker.app.positions import end_of, start_of
 from woodpecker.app.streaming import service_addresses
 from woodpecker.cli.channel import sender
 from woodpecker.cli.channel.records import as_object, key_in, line_of, message_from_json
-from woodpecker.cli.channel.sender import Request, in_transaction
+from woodpecker.cli.channel.sender import ProduceOptions, in_transaction
 from woodpecker.cli.cluster.assignments import transaction_state
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.main import app
@@ -234,8 +234,8 @@ class SilentFeed(Feed):
 
 @on_virtual_time
 async def test_a_transaction_that_is_stopped_says_what_becomes_of_it(capsys) -> None:
-    request = Request(
-        name="orders", source="-", form=sender.Form.LINES, key_from=None, key=None, type=None, transaction=True, producer=None,
+    request = ProduceOptions(
+        name="orders", source="-", form=sender.MessageFormat.LINES, key_from=None, key=None, type=None, transaction=True, producer=None,
     )  # fmt: skip
     async with serving() as (_, client):
         channel = await client.open_channel("orders")
@@ -254,8 +254,8 @@ async def test_a_transaction_that_is_stopped_says_what_becomes_of_it(capsys) -> 
 async def test_empty_lines_among_the_keys_to_delete_are_skipped(tmp_path):
     path = tmp_path / "keys"
     path.write_bytes(b"7\n\n8\n\n")
-    request = sender.Request(
-        name="x", source=str(path), form=sender.Form.LINES, key_from=None, key=None, type=None,
+    request = sender.ProduceOptions(
+        name="x", source=str(path), form=sender.MessageFormat.LINES, key_from=None, key=None, type=None,
         transaction=False, producer=None, delete=True,
     )  # fmt: skip
     with closing(sender.Feed(str(path), 100)) as feed:

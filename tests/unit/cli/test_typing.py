@@ -32,7 +32,9 @@ COMMANDS = _commands(COMMAND)
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_takes_the_global_options(path: str) -> None:
     names = {parameter.name for parameter in COMMANDS[path].params}
-    assert names >= set(GLOBALS), f"register `{path}` by woodpecker.cli.common.commands.Group"
+    assert names >= set(GLOBALS), (
+        f"register `{path}` by woodpecker.cli.common.commands.CommandGroup"
+    )
 
 
 def test_options_on_both_sides_of_a_command(cli: Cli) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, Queue
+from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, AppendQueue
 from woodpecker.errors import NotWritten, Overloaded
 
 MAX_BYTES, CUT_BYTES = 4_000, 1_000
@@ -26,7 +26,7 @@ class Model:
     """Puts into a queue and remembers what must come out."""
 
     def __init__(self, loop) -> None:
-        self.queue = Queue(
+        self.queue = AppendQueue(
             next_seq=7,
             last_timestamp_us=0,
             max_bytes=MAX_BYTES,

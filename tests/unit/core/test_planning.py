@@ -11,9 +11,9 @@ from woodpecker.core.planning import (
     CUT_BYTES,
     GIB,
     Forecast,
-    Load,
     Prices,
     Speeds,
+    Workload,
     forecast,
 )
 
@@ -21,7 +21,7 @@ MB = 1e6
 
 
 def plan(bytes_s: float, *, entry: float = 1024, linger: int = 0) -> dict[str, Forecast]:
-    load = Load(bytes_s=bytes_s, entry_bytes=entry, days=10)
+    load = Workload(bytes_s=bytes_s, entry_bytes=entry, days=10)
     return {one.mode: one for one in forecast(load, (linger,), (), Prices(), Speeds())}
 
 
@@ -56,7 +56,7 @@ def test_a_log_that_is_too_fast_for_one_pipeline_is_told_so():
 
 
 def test_a_budget_is_kept_where_blocks_are_not_full():
-    load = Load(bytes_s=0.1 * MB, entry_bytes=100, days=0)
+    load = Workload(bytes_s=0.1 * MB, entry_bytes=100, days=0)
     (_, one, _) = forecast(load, (), (20,), Prices(requests=RequestPrices(gets=0)), Speeds())
     assert one.mode == "object, $20 a month"
     assert one.puts_s * MONTH_S * 5 / 1e6 == pytest.approx(20)

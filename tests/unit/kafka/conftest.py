@@ -5,9 +5,9 @@ from tests.unit.kafka.memory_log import MemoryLog
 
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer, Listener
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.auth.authorizer import Authorizer
@@ -32,11 +32,11 @@ async def address(log, rules):
     server = KafkaServer(runtime)
     (bound,) = await server.listen([Listener(host="127.0.0.1", port=0)])
     log.address = (bound.host, bound.port)
-    coordinator = Coordinator(runtime, log, first_wait_ms=0)
+    coordinator = GroupCoordinator(runtime, log, first_wait_ms=0)
     coordinator.start()
     await server.serve(
         RequestContext(
-            session=Session(listener="", host=""),
+            session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
             topics=log,
             partitions=log,

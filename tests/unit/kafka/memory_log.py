@@ -12,8 +12,8 @@ from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.ports import (
     BatchRules,
     Fetched,
+    KafkaRefusal,
     PartitionInfo,
-    Refused,
     StoredBatch,
     TimedOffset,
     Topic,
@@ -72,7 +72,7 @@ class MemoryPartition:
 
     async def fetch(self, offset, max_bytes, wait_ms, pace=None, committed=False):
         if not self.start <= offset <= self.end:
-            raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")
+            raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")
         found: list[StoredBatch] = []
         size = 0
         for batch in self.batches:
@@ -109,7 +109,7 @@ class MemoryPartition:
 
     async def delete_records(self, before):
         if before > self.end:
-            raise Refused(Error.OFFSET_OUT_OF_RANGE, "beyond the end")
+            raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, "beyond the end")
         self.start = self.end if before < 0 else max(before, self.start)
         return self.start
 
@@ -158,14 +158,14 @@ class MemoryLog:
 
     async def create(self, name, partitions, settings):
         if name in self.by_name:
-            raise Refused(Error.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+            raise KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
         self.by_name[name] = [MemoryPartition(next(self.vcids)) for _ in range(partitions)]
         self.settings[name] = dict(settings)
         return self._topic(name)
 
     async def delete(self, name):
         if self.by_name.pop(name, None) is None:
-            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
 
     async def partition_counts(self, prefix):
         return {name: len(known) for name, known in self.by_name.items() if name.startswith(prefix)}
@@ -184,7 +184,7 @@ class MemoryLog:
 
     async def open(self, topic, index):
         if topic not in self.by_name or index >= len(self.by_name[topic]):
-            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {index} of {topic}")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {index} of {topic}")
         return self.by_name[topic][index]
 
     # --- Groups, and their one log ---

@@ -17,9 +17,9 @@ from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
@@ -151,14 +151,14 @@ class Service:
         self.server = KafkaServer(self.runtime)
         partitions = LedPartitions(self.node, self.records)
         self.context = RequestContext(
-            session=Session(listener="", host=""),
+            session=KafkaConnectionState(listener="", host=""),
             runtime=self.runtime,
             topics=ChannelTopics(env),
             partitions=partitions,
             transactions=LedTransactions(self.node, partitions),
             queues=ShareQueues(env, groups, partitions),
             groups=groups,
-            coordinator=Coordinator(self.runtime, groups),
+            coordinator=GroupCoordinator(self.runtime, groups),
             brokers=self,
             authorizer=service._member.authorizer,
             quotas=self.node.quotas,

@@ -11,7 +11,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.unit.kafka.memory_log import NODE
 
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 
@@ -116,7 +116,7 @@ async def test_who_asks_while_a_home_moves_waits(address, log, monkeypatch):
     async def coordinator(group):
         asked.append(group)
         if len(asked) < 3:
-            raise Refused(Error.LEADER_NOT_AVAILABLE, "nobody leads it now")
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "nobody leads it now")
         return NODE
 
     monkeypatch.setattr(log, "coordinator", coordinator)
@@ -133,7 +133,7 @@ async def test_who_joins_while_a_home_moves_reads(address, log, monkeypatch):
 
     async def moving(group):
         if reasons:
-            raise Refused(reasons.pop(), "another member leads it now")
+            raise KafkaRefusal(reasons.pop(), "another member leads it now")
         return await committed(group)
 
     monkeypatch.setattr(log, "committed", moving)

@@ -16,7 +16,7 @@ from woodpecker.kafka import coordinator, topic_matching
 from woodpecker.kafka.backend import groups as backend
 from woodpecker.kafka.groups import consumer as rules
 from woodpecker.kafka.groups.subscriptions import topics_in
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import groups as stored
@@ -196,7 +196,7 @@ async def test_members_follow_topics_that_appear_grow_and_are_recreated(monkeypa
         ]
 
         async def unreachable(_):
-            raise Refused(Error.LEADER_NOT_AVAILABLE, "the store is unreachable")
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "the store is unreachable")
 
         monkeypatch.setattr(service.context.topics, "find", unreachable)
         await keep_alive(service, 6, a)
@@ -289,7 +289,7 @@ async def test_what_can_never_succeed_is_refused_and_logged_once(fields, error, 
 
 def test_without_re2_a_pattern_is_refused_with_advice(monkeypatch):
     monkeypatch.setitem(sys.modules, "re2", None)
-    with pytest.raises(Refused, match="pip install google-re2"):
+    with pytest.raises(KafkaRefusal, match="pip install google-re2"):
         topic_matching.matcher("never compiled before")
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from woodpecker.errors import NotFound, Unavailable
 from woodpecker.kafka.group_admin import EARLIEST, GroupAdmin
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 
 
@@ -37,7 +37,7 @@ def lose_second_leader(log):
 
 def lose_store(log):
     async def refuse(_):
-        raise Refused(Error.LEADER_NOT_AVAILABLE, "the store does not answer")
+        raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "the store does not answer")
 
     log.find = refuse
 

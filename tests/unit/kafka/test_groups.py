@@ -10,9 +10,9 @@ from woodpecker.kafka.groups.rules import step
 from woodpecker.kafka.groups.values import (
     Beat,
     Event,
-    Group,
     Join,
     Leave,
+    LiveGroup,
     Phase,
     Record,
     Reply,
@@ -31,7 +31,7 @@ class Coordinator:
     """One after the other: each knows what the one before recorded."""
 
     def __init__(self) -> None:
-        self.group = Group()
+        self.group = LiveGroup()
         self.now_ms = 0.0
         self.recorded = None
         self.answers: dict[int, object] = {}

@@ -9,7 +9,7 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
 from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
@@ -72,7 +72,7 @@ async def test_a_request_for_offsets_is_not_retried_after_its_client_has_left():
 
         async def unavailable(group):
             attempts.append(group)
-            raise Refused(Error.LEADER_NOT_AVAILABLE, "its coordinator is moving")
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "its coordinator is moving")
 
         service.context.groups.committed = unavailable
         client = service.connect()

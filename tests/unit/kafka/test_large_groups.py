@@ -8,7 +8,7 @@ from dataclasses import replace
 from tests.unit.kafka.service_kit import a_service, a_store, service_on
 
 from woodpecker.kafka.groups import rules
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.column import decode_column, encode_column
@@ -97,7 +97,7 @@ async def test_a_member_that_passes_a_limit_is_refused_alone(monkeypatch, caplog
 @on_virtual_time
 async def test_a_record_that_is_refused_does_not_poison_the_group(monkeypatch, caplog):
     async def refuse(*_):
-        raise Refused(Error.INVALID_REQUEST, "this record cannot be written")
+        raise KafkaRefusal(Error.INVALID_REQUEST, "this record cannot be written")
 
     async with a_service() as service:
         with monkeypatch.context() as patch:

@@ -8,7 +8,7 @@ from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.api import membership
 from woodpecker.kafka.api import produce as producing
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FindCoordinatorRequest,
@@ -20,7 +20,7 @@ from woodpecker.streaming.core.offsets import SEQUENCES
 
 
 def elsewhere(*_):
-    raise Refused(Error.NOT_LEADER_OR_FOLLOWER, "it has moved")
+    raise KafkaRefusal(Error.NOT_LEADER_OR_FOLLOWER, "it has moved")
 
 
 async def test_who_leaves_at_a_former_home_is_sent_to_the_new_one(broker, log):

@@ -211,7 +211,7 @@ async def test_a_slow_consumer_continues_in_the_archive_which_has_made_the_fold_
 async def test_the_consume_command_says_why_it_waits_when_it_follows(capsys):
     async with a_topic() as (service, _, _, txns):
         await txns.write(1, b"open")
-        request, out = message_output.Request(
+        request, out = message_output.ConsumeOptions(
             name="t", start=None, end="tail", follow=True, type=None, key=None, properties=[],
             shape=Shape.LINES, limit=None,
         ), io.BytesIO()  # fmt: skip

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from woodpecker.kafka.ports import Reason, Refused
+from woodpecker.kafka.ports import KafkaRefusal, Reason
 from woodpecker.kafka.wire.errors import Error
 
 
 def test_the_former_reasons_are_kafkas_error_codes():
-    refused = Refused(Reason.GONE, "there is no topic t")
+    refused = KafkaRefusal(Reason.GONE, "there is no topic t")
     assert refused.reason is Reason.GONE is Error.UNKNOWN_TOPIC_OR_PARTITION

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition
 
-from woodpecker.kafka.ports import Connection, Refused
+from woodpecker.kafka.ports import Connection, KafkaRefusal
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -29,7 +29,7 @@ async def test_the_hard_limit_is_logged_once_and_ends_when_producers_are_no_long
         for producer in range(40):
             await first_batch(partition, producer)
         for producer in (40, 41):
-            with pytest.raises(Refused, match="40 producers"):
+            with pytest.raises(KafkaRefusal, match="40 producers"):
                 await first_batch(partition, producer)
         assert caplog.text.count("40 producers") == 1
         await partition._leader.runtime.sleep_ms(16 * 60_000)

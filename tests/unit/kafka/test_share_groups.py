@@ -14,7 +14,7 @@ from tests.unit.kafka.test_permissions import two_users
 
 from woodpecker.kafka import share_settings
 from woodpecker.kafka.api.configs import GROUP, OF_GROUP
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
@@ -148,7 +148,7 @@ async def test_settings_reach_the_queues_of_a_running_group_and_can_be_taken_bac
     ],
 )
 def test_a_wrong_setting_is_refused_by_name(name, value):
-    with pytest.raises(Refused, match=name):
+    with pytest.raises(KafkaRefusal, match=name):
         share_settings.check({name: value}, {})
 
 

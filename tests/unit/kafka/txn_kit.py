@@ -18,9 +18,9 @@ from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire import groups_api, records_api
 from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.errors import Error
@@ -97,13 +97,13 @@ class Broker:
         groups = LedGroups(self.node, records, env.routing.owner, functools.partial(ask_home, env))
         partitions = LedPartitions(self.node, records)
         self.context = RequestContext(
-            session=Session(listener="", host=""),
+            session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
             topics=ChannelTopics(env),
             partitions=partitions,
             queues=ShareQueues(env, groups, partitions),
             groups=groups,
-            coordinator=Coordinator(runtime, groups, first_wait_ms=0),
+            coordinator=GroupCoordinator(runtime, groups, first_wait_ms=0),
             brokers=self.cluster,
             authorizer=self.member.authorizer,
             transactions=LedTransactions(self.node, partitions),

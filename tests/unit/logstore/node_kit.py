@@ -25,7 +25,7 @@ from woodpecker.codec.messages import (
 )
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.node_disk import Progress
-from woodpecker.core.replica import Target, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target
 from woodpecker.logstore.node import Node
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.runtime.runtime import Runtime
@@ -178,7 +178,7 @@ async def ask(node: Node, request: Request) -> Any:
     return answer
 
 
-def verdict(answer: Any) -> Verdict | None:
+def verdict(answer: Any) -> ReplicaVerdict | None:
     assert isinstance(answer, RefusedReply), answer
     return answer.verdict
 

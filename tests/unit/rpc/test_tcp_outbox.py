@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from woodpecker.rpc.tcp_outbox import FULL_PARTS, Outbox
+from woodpecker.rpc.tcp_outbox import FULL_PARTS, TcpOutbox
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -29,7 +29,7 @@ class Plain:
 async def test_frames_leave_at_once_when_awaited_then_many_then_at_the_end_of_the_turn():
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        outbox = Outbox(Plain(ours), lambda _: None)
+        outbox = TcpOutbox(Plain(ours), lambda _: None)
 
         def came():
             try:

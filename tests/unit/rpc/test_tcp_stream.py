@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp_stream import Stream
+from woodpecker.rpc.tcp_stream import TcpStream
 
 SENT_BYTES = 8 << 20  # more than a socket takes
 
@@ -41,7 +41,7 @@ async def test_a_connection_that_has_ended_is_not_broken_once_more():
     near, far = socket.socketpair()
     far.setblocking(False)
     scratch = memoryview(bytearray(1 << 16))
-    stream = Stream(owner, WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
+    stream = TcpStream(owner, WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
     await loop.create_connection(lambda: stream, sock=near)
     stream.send(b"", [bytes(SENT_BYTES)])
     far.shutdown(socket.SHUT_WR)
@@ -65,7 +65,7 @@ async def test_a_connection_ends_once_if_it_breaks_when_the_socket_has_room_agai
     near, far = socket.socketpair()
     far.setblocking(False)
 
-    class Breaking(Stream):
+    class Breaking(TcpStream):
         def resume_writing(self):
             if who == "peer":
                 far.shutdown(socket.SHUT_RDWR)
@@ -107,7 +107,7 @@ async def test_a_connection_that_was_aborted_sends_nothing_more(when):
         receive()
         before.append(len(came))
 
-    class Aborting(Stream):
+    class Aborting(TcpStream):
         def resume_writing(self):
             loop.call_soon(abort)
             super().resume_writing()
@@ -130,7 +130,9 @@ async def test_a_connection_that_was_aborted_sends_nothing_more(when):
 async def test_the_first_frame_after_something_came_leaves_at_once():
     near, far = socket.socketpair()
     scratch = memoryview(bytearray(1 << 16))
-    stream = Stream(Owner(), WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch)
+    stream = TcpStream(
+        Owner(), WireSettings(), lambda _, size: memoryview(bytearray(size)), scratch
+    )
     await asyncio.get_running_loop().create_connection(lambda: stream, sock=near)
     with far:
         stream.send(b"first")

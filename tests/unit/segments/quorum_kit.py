@@ -39,7 +39,15 @@ from woodpecker.core import replica as rules
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import Ensemble, Manifest, Member
 from woodpecker.core.quorum import ack_quorum
-from woodpecker.core.replica import BlockIn, FenceMark, Identity, Replica, Target, Tip, Verdict
+from woodpecker.core.replica import (
+    BlockIn,
+    FenceMark,
+    Identity,
+    Replica,
+    ReplicaVerdict,
+    Target,
+    Tip,
+)
 from woodpecker.errors import Unavailable
 from woodpecker.rpc.base import Responder
 from woodpecker.rpc.memory import Conditions, MemoryNetwork, MemoryServer
@@ -209,7 +217,7 @@ class FakeNode:
         def synced() -> None:
             copy = self.copies[key]
             if not rules.answers_writer(copy.replica):
-                responder.reply(_refused(Verdict.FENCED, copy.replica.last))
+                responder.reply(_refused(ReplicaVerdict.FENCED, copy.replica.last))
             else:
                 responder.reply(Appended(number=block.number, pressure=self.pressure))
 
@@ -229,7 +237,7 @@ class FakeNode:
         decision = rules.on_fence(
             self._me(), self._floor(key), self._replica(key), request.target, mark
         )
-        if decision.verdict not in (Verdict.STORE, Verdict.WAIT):
+        if decision.verdict not in (ReplicaVerdict.STORE, ReplicaVerdict.WAIT):
             responder.reply(_refused(decision.verdict, decision.last))
             return
         assert decision.replica is not None
@@ -250,7 +258,7 @@ class FakeNode:
 
     def _take(self, key: Key, decision: rules.Decision, data: bytes, responder: Responder) -> bool:
         """Queue a block that is to be stored; False: it was refused."""
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             assert decision.replica is not None and decision.replica.queued is not None
             copy = self.copies.setdefault(key, Copy(decision.replica))
             copy.replica = decision.replica
@@ -266,7 +274,7 @@ class FakeNode:
 
             self._when_synced(synced)
             return True
-        if decision.verdict is Verdict.WAIT:
+        if decision.verdict is ReplicaVerdict.WAIT:
             return True
         responder.reply(_refused(decision.verdict, decision.last))
         return False
@@ -367,7 +375,7 @@ class FakeNode:
         copy = self.copies.get(key)
         return None if copy is None else copy.replica
 
-    def _check(self, target: Target) -> Verdict | None:
+    def _check(self, target: Target) -> ReplicaVerdict | None:
         key = _key(target)
         return rules.refusal(self._me(), self._floor(key), self._replica(key), target)
 
@@ -423,7 +431,7 @@ def _block_in(data: bytes) -> BlockIn:
     )
 
 
-def _refused(verdict: Verdict, last: int) -> RefusedReply:
+def _refused(verdict: ReplicaVerdict, last: int) -> RefusedReply:
     return RefusedReply(code="conflict", text=f"it answers {verdict}", verdict=verdict, last=last)
 
 

@@ -14,11 +14,11 @@ from woodpecker.core.file_rules import (
     PAUSE_FACTOR,
     SLOW_SYNC_MS,
     Act,
+    FileVerdict,
     Identity,
     Pace,
     Position,
     Step,
-    Verdict,
     after,
     judge,
     padded,
@@ -80,7 +80,7 @@ def test_a_taker_over_fences_before_it_scans_if_it_can_even_with_the_lock():
 
 
 def test_the_block_that_links_on_is_the_next():
-    assert judge(WHO, HERE, Header(), is_sound=True) is Verdict.NEXT
+    assert judge(WHO, HERE, Header(), is_sound=True) is FileVerdict.NEXT
     assert HERE.after(Header()) == Position(offset=8192 + 8192, block=6, seq=103, digest=b"n" * 16)
 
 
@@ -88,18 +88,18 @@ def test_the_block_that_links_on_is_the_next():
     "change", [{"log_id": "cd" * 16}, {"segment_id": 2}, {"epoch": 6}, {"number": 4}]
 )
 def test_blocks_of_others_and_older_blocks_are_nothing(change):
-    assert judge(WHO, HERE, replace(Header(), **change), is_sound=True) is Verdict.NOTHING
+    assert judge(WHO, HERE, replace(Header(), **change), is_sound=True) is FileVerdict.NOTHING
     assert not proves_damage(WHO, HERE, replace(Header(), **change))
 
 
 @pytest.mark.parametrize("change", [{"number": 6}, {"base_seq": 99}, {"prev_digest": b"x" * 16}])
 def test_a_sound_block_of_this_writer_that_does_not_link_on_is_damage(change):
-    assert judge(WHO, HERE, replace(Header(), **change), is_sound=True) is Verdict.DAMAGE
+    assert judge(WHO, HERE, replace(Header(), **change), is_sound=True) is FileVerdict.DAMAGE
 
 
 def test_a_torn_block_is_nothing_and_forbids_no_cut_at_its_own_place_only():
-    assert judge(WHO, HERE, Header(), is_sound=False) is Verdict.NOTHING
-    assert judge(WHO, HERE, None, is_sound=False) is Verdict.NOTHING
+    assert judge(WHO, HERE, Header(), is_sound=False) is FileVerdict.NOTHING
+    assert judge(WHO, HERE, None, is_sound=False) is FileVerdict.NOTHING
     assert proves_damage(WHO, HERE, replace(Header(), number=6))
 
 

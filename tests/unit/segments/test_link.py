@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from woodpecker.errors import AlreadyExists, OutcomeUnknown, Unavailable
-from woodpecker.segments.object.link import Link
+from woodpecker.segments.object.link import BucketLink
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
@@ -27,7 +27,7 @@ class Scripted(MemoryObjectStore):
 
 async def outcome(script, *, may_repeat=True):
     store, runtime = Scripted(), VirtualRuntime()
-    link = Link(store, runtime)
+    link = BucketLink(store, runtime)
     for _ in range(60):
         await link.create("key", b"data", lambda: True)
     store.script, begin_ms = list(script), runtime.monotonic_ms()

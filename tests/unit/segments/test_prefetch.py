@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 
 
 class Counting(SystemRuntime):
@@ -37,7 +37,7 @@ class Loads:
 
     def __iter__(self):
         return (
-            Load(size_bytes=abs(size), start=partial(self.one, n))
+            PrefetchLoad(size_bytes=abs(size), start=partial(self.one, n))
             for n, size in enumerate(self.sizes)
         )
 

@@ -14,7 +14,7 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.kafka.backend.assembly import start_backend
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
 from woodpecker.server.roles.kafka_brokers import BrokerList
@@ -86,7 +86,7 @@ class Cluster:
     async def accepts(self, leader, index):
         try:
             await self.brokers[leader].partitions.open(TOPIC, index)
-        except (KeyError, Refused):
+        except (KeyError, KafkaRefusal):
             return False
         return True
 

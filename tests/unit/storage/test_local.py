@@ -369,7 +369,7 @@ async def test_a_writer_overtaken_right_after_its_link_still_knows_it_won(tmp_pa
     etag = await first.create(RECORD, b"0")
     linked, go_on = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
-    check = local_records.Records._check_successor
+    check = local_records.RecordFiles._check_successor
 
     def check_slowly(self, *args):
         if self is first._records:
@@ -377,7 +377,7 @@ async def test_a_writer_overtaken_right_after_its_link_still_knows_it_won(tmp_pa
             asyncio.run_coroutine_threadsafe(go_on.wait(), loop).result()
         check(self, *args)
 
-    monkeypatch.setattr(local_records.Records, "_check_successor", check_slowly)
+    monkeypatch.setattr(local_records.RecordFiles, "_check_successor", check_slowly)
     writing = asyncio.ensure_future(first.replace(RECORD, b"1", etag=etag))
     await linked.wait()
     (listed,) = await listing(other, RECORD)

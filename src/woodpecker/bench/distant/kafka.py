@@ -20,9 +20,9 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.connection import KafkaConnection
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import Coordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.oversized import PRODUCE
@@ -152,12 +152,12 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
         records = StreamRecords(store.environment.catalog.store, runtime)
         groups = LedGroups(member.node, records, env.routing.owner, partial(ask_home, env))
         context = RequestContext(
-            session=Session(listener="", host=""),
+            session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
             topics=ChannelTopics(env),
             partitions=LedPartitions(member.node, records),
             groups=groups,
-            coordinator=Coordinator(runtime, groups),
+            coordinator=GroupCoordinator(runtime, groups),
             brokers=_NoBrokers(),
             authorizer=member.authorizer,
         )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.commands import Group, Subcommands
+from woodpecker.cli.common.commands import CommandGroup, Subcommands
 from woodpecker.cli.common.output import print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
@@ -38,7 +38,7 @@ class _Commands(Subcommands):
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(
+    group = CommandGroup(
         cls=_Commands,
         help="Send one message to several channels, exactly once to each.\n\n`woodpecker "
         "broadcast KEY --to a,b` is short for `woodpecker broadcast send KEY --to a,b`.",

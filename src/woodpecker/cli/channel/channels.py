@@ -11,7 +11,7 @@ import typer
 from woodpecker.cli.channel import policy
 from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.completion import channel_names
 from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
@@ -67,7 +67,7 @@ OwnLog = Annotated[
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: their group."""
-    group = Group(
+    group = CommandGroup(
         help="Create, inspect, change and delete channels.\n\nKafka clients see each channel "
         "as a topic."
     )

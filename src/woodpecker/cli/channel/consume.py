@@ -168,7 +168,7 @@ def consume(
     The command exits at the current end of the channel. With --follow, it waits for new messages,
     up to --to if that is given.
     """
-    from woodpecker.cli.channel.message_output import Request, copy_out
+    from woodpecker.cli.channel.message_output import ConsumeOptions, copy_out
 
     session: Session = ctx.obj
     if follow and end in ("tail", "latest"):
@@ -181,7 +181,7 @@ def consume(
         unknown_fields=unknown_fields,
         infer_rows=infer_rows,
     )
-    request = Request(
+    request = ConsumeOptions(
         name=name,
         start=start,
         end=end if follow else end or "tail",
@@ -226,11 +226,11 @@ def subscribe(
     The next run continues after the last acknowledged message. The first run creates the
     subscription, and its filter cannot be changed later.
     """
-    from woodpecker.cli.channel.message_output import Request, copy_subscribed
+    from woodpecker.cli.channel.message_output import ConsumeOptions, copy_subscribed
     from woodpecker.streaming.client.shared_opening import SharedOptions
 
     session: Session = ctx.obj
-    request = Request(
+    request = ConsumeOptions(
         name=name,
         start=start,
         end=None,

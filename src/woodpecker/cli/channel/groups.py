@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
@@ -24,7 +24,7 @@ GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="The name of the
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Manage Kafka consumer groups.")
+    group = CommandGroup(help="Manage Kafka consumer groups.")
     group.command("list")(list_groups)
     group.command("describe")(describe)
     group.command("reset")(reset)

@@ -33,7 +33,7 @@ ADVICE = "see `woodpecker transaction list`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ConsumeOptions:
     """Specifies which messages to print and in which format."""
 
     name: str
@@ -92,7 +92,7 @@ def _is_reversed(start: str | Place, stop: str | Place | None) -> bool:
 
 
 async def _reachable(
-    client: StreamingClient, channel: Channel, request: Request, stop: str | Place | None
+    client: StreamingClient, channel: Channel, request: ConsumeOptions, stop: str | Place | None
 ) -> tuple[str | Place | None, int | None]:
     """Return an end that needs no waiting, and a tick below which all printed messages must be."""
     if request.follow or stop is None or isinstance(stop, str):
@@ -133,7 +133,7 @@ async def _end_in(part: Channel, stop: str | Place | None) -> str | Place | None
 
 @asynccontextmanager
 async def _reading(
-    runtime: Runtime, channel: Channel, request: Request, stop: str | Place | None
+    runtime: Runtime, channel: Channel, request: ConsumeOptions, stop: str | Place | None
 ) -> AsyncIterator[AsyncIterator[list[Message]]]:
     """Read up to ``stop``. Without ``--follow``, end before any open Kafka transaction."""
     start, where = request.begin, request.where or ANYTHING
@@ -176,7 +176,7 @@ async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterato
         await cancel_and_wait(task)
 
 
-async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> None:
+async def copy_out(client: StreamingClient, request: ConsumeOptions, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
     start, left = request.begin, request.limit
@@ -212,7 +212,7 @@ async def copy_out(client: StreamingClient, request: Request, out: BinaryIO) -> 
 
 async def copy_subscribed(
     client: StreamingClient,
-    request: Request,
+    request: ConsumeOptions,
     cursor: str,
     out: BinaryIO,
     *,

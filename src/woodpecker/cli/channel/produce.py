@@ -16,7 +16,7 @@ from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.cli.channel.sender import Produced, Request
+    from woodpecker.cli.channel.sender import Produced, ProduceOptions
     from woodpecker.streaming.client.client import StreamingClient
 
 
@@ -92,7 +92,7 @@ def produce(
     The command prints the number of messages once all of them are durable. With --output json, it
     also prints the first and the last position.
     """
-    from woodpecker.cli.channel.sender import Request, send_input
+    from woodpecker.cli.channel.sender import ProduceOptions, send_input
 
     session: Session = ctx.obj
     session.writable()
@@ -102,7 +102,7 @@ def produce(
             "with --delete each line is a key, as in `--delete -m KEY`: leave out --key, "
             "--key-from, --type and --format"
         )
-    request = Request(
+    request = ProduceOptions(
         name=name,
         source=one_source(file, message, "--message"),
         key=None if key is None else key.encode(errors="surrogateescape"),
@@ -130,7 +130,7 @@ def _check_key_options(key: str | None, key_from: str | None, form: MessageForma
         )
 
 
-def _print(session: Session, request: Request, done: Produced) -> None:
+def _print(session: Session, request: ProduceOptions, done: Produced) -> None:
     if session.is_json:
         print_json(done)
     elif done.first is None or done.last is None:

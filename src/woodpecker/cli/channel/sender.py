@@ -29,7 +29,7 @@ BATCH_BYTES = 8 << 20  # of one call within a transaction
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ProduceOptions:
     """Specifies what to send and how to turn it into messages."""
 
     name: str
@@ -44,7 +44,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class InputPlace:
     """The position at which a message was written."""
 
     seq: int
@@ -60,15 +60,15 @@ class Produced:
     """
 
     count: int
-    first: Place | None
-    last: Place | None
+    first: InputPlace | None
+    last: InputPlace | None
     producer: str
     epoch: int
     transaction: int | None = None  # its number
     partitions: int = 1  # with several, ``first`` and ``last`` may be in different ones
 
 
-async def send_input(client: StreamingClient, request: Request) -> Produced:
+async def send_input(client: StreamingClient, request: ProduceOptions) -> Produced:
     """Send the whole input. Raises: what makes it fail, with what was durable before in the text."""
     channel = await client.open_channel(request.name)
     async with AsyncExitStack() as stack:
@@ -156,7 +156,9 @@ class _Sender:
         self._last = position
 
 
-async def in_transaction(producer: Producer, feed: Feed | None, request: Request) -> Produced:
+async def in_transaction(
+    producer: Producer, feed: Feed | None, request: ProduceOptions
+) -> Produced:
     """Send the whole input as one transaction. Cancellation: what becomes of it is told on stderr."""
     count = 0
     transaction, session = producer.transaction(), producer.session
@@ -194,7 +196,7 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> 
     await transaction.send_many(part)
 
 
-async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[Message]]:
+async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator[list[Message]]:
     is_plain = request.form is MessageFormat.LINES and request.key_from is None
     warned: set[str] = set()
     if feed is None:
@@ -217,13 +219,13 @@ async def _messages(feed: Feed | None, request: Request) -> AsyncIterator[list[M
         yield [_message(found, request, warned) for found in documents.rest()]
 
 
-def _plain(payload: bytes, request: Request) -> Message:
+def _plain(payload: bytes, request: ProduceOptions) -> Message:
     if request.delete:
         return Message.tombstone(payload)
     return Message(payload, key=request.key, type=request.type)
 
 
-def _message(found: Document, request: Request, warned: set[str]) -> Message:
+def _message(found: Document, request: ProduceOptions, warned: set[str]) -> Message:
     if request.form is MessageFormat.JSONL:
         message = message_from_json(*found)
         key = request.key or message.key
@@ -241,10 +243,10 @@ def _message(found: Document, request: Request, warned: set[str]) -> Message:
     return Message(found.data, key=key, type=request.type)
 
 
-def _place(position: Position | None) -> Place | None:
+def _place(position: Position | None) -> InputPlace | None:
     if position is None:
         return None
-    return Place(seq=position.seq, index=position.index, tick=position.tick)
+    return InputPlace(seq=position.seq, index=position.index, tick=position.tick)
 
 
 def _so_far(done: Produced) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
@@ -40,7 +40,7 @@ _COUNTS = ("waiting", "running", "delayed", "dead")
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Manage the subscriptions and work queues of a channel.")
+    group = CommandGroup(help="Manage the subscriptions and work queues of a channel.")
     group.command("list")(list_subscriptions)
     group.command("describe")(describe)
     group.command("alter")(alter)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
@@ -38,7 +38,7 @@ Id = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Inspect and abort the transactions of Kafka producers.")
+    group = CommandGroup(help="Inspect and abort the transactions of Kafka producers.")
     group.command("list")(list_transactions)
     group.command("describe")(describe)
     group.command("abort")(abort)

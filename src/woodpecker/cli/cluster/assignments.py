@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
@@ -29,11 +29,11 @@ NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The name of a str
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: the group ``cluster``."""
-    group = whole = Group(help="Inspect, configure and upgrade the cluster.")
+    group = whole = CommandGroup(help="Inspect, configure and upgrade the cluster.")
     group.callback()(_group)
     group.command("status")(status)
     app.add_typer(group, name="cluster")
-    group = Group(
+    group = CommandGroup(
         help="Control which node leads which pchannel.\n\nA pchannel is a log that carries "
         "the messages of many channels."
     )
@@ -43,7 +43,7 @@ def add_to(app: typer.Typer) -> typer.Typer:
     group.command("policy")(policy)
     group.command("add")(add)
     app.add_typer(group, name="assignment")
-    group = Group(
+    group = CommandGroup(
         help="Look up the transactions of native producers.\n\nFor the transactions of Kafka "
         "producers, use `woodpecker transaction`."
     )

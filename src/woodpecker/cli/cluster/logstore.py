@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
@@ -25,7 +25,7 @@ FLAGS = (
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(
+    group = CommandGroup(
         help="Run LogStore nodes, which keep the open segments of mode quorum on their disks."
     )
     group.callback()(_group)

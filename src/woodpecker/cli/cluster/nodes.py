@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from woodpecker.cli.cluster import stream_nodes
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.core.durability import COPIES
@@ -82,7 +82,7 @@ class Nodes:
 
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: the group that has them."""
-    group = Group(help="List, drain and remove nodes, or run a streaming node.")
+    group = CommandGroup(help="List, drain and remove nodes, or run a streaming node.")
     group.command("list")(list_nodes)
     group.command("show")(show)
     group.command("drain")(drain)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.cluster.users import change, load_rules
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.plan import parse_size
@@ -25,7 +25,7 @@ Names = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(
+    group = CommandGroup(
         help="Limit throughput, storage, channels and consumers.\n\nAll channels that match a "
         "quota's name share its limits."
     )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
@@ -48,7 +48,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print the ready line as JS
 
 def add_to(app: typer.Typer, node: typer.Typer) -> None:
     """Register the commands of this file; ``node``: the group that has those of nodes."""
-    group = Group(help="Run coordinators, which assign pchannels to streaming nodes.")
+    group = CommandGroup(help="Run coordinators, which assign pchannels to streaming nodes.")
     group.callback()(_group)
     group.command("serve")(with_settings(COORDINATOR_FLAGS)(serve_coordinator))
     app.add_typer(group, name="coordinator")
@@ -122,9 +122,9 @@ def settings_of(
 
 def _run(settings: ProcessSettings, *, as_json: bool) -> None:
     from woodpecker.cli.common.serving import run_server
-    from woodpecker.server.roles.streaming_process import Process
+    from woodpecker.server.roles.streaming_process import StreamingProcess
 
-    run_server(partial(Process, settings), partial(say_ready, as_json=as_json))
+    run_server(partial(StreamingProcess, settings), partial(say_ready, as_json=as_json))
 
 
 def say_ready(facts: Ready, *, as_json: bool) -> None:

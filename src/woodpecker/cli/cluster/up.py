@@ -18,7 +18,7 @@ from woodpecker.cli.cluster.stream_serve import (
     say_ready,
     settings_of,
 )
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import Config
@@ -27,7 +27,7 @@ from woodpecker.host.home import expanded
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.member import MemberSettings
-    from woodpecker.server.roles.streaming_process import Process
+    from woodpecker.server.roles.streaming_process import StreamingProcess
 
 FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
@@ -91,7 +91,7 @@ JournalPort = Annotated[
 ]
 
 
-def add_to(app: Group) -> None:
+def add_to(app: CommandGroup) -> None:
     """Register the command of this file."""
     app.command("up")(with_settings(FLAGS)(up))
 
@@ -135,17 +135,17 @@ def up(
         directory=None if directory is None else expanded(directory).absolute(),
         journal_port=journal_port,
     )
-    run_server(partial(member.Process, settings), say)
+    run_server(partial(member.MemberProcess, settings), say)
 
 
-def _alone(session: Session, host: str | None, port: int | None) -> Callable[[], Process]:
+def _alone(session: Session, host: str | None, port: int | None) -> Callable[[], StreamingProcess]:
     """Makes a whole service of one process. Raises: InvalidRequest."""
-    from woodpecker.server.roles.streaming_process import Process
+    from woodpecker.server.roles.streaming_process import StreamingProcess
 
     session = session.with_flags({"streaming.node": NODE})
     session = session.with_flags({"streaming.listen": _listen(session.config, host, port)})
     settings = settings_of(session.config, coordinator=True, node=True, alone=True)
-    return partial(Process, replace(settings, when_lost=LOST))
+    return partial(StreamingProcess, replace(settings, when_lost=LOST))
 
 
 def _listen(config: Config, host: str | None, port: int | None) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.cluster.audit import note
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.exposure import warn_of_readable_secret
 from woodpecker.cli.common.output import print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
@@ -50,7 +50,7 @@ Manageable = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Manage the users of the streaming service and their permissions.")
+    group = CommandGroup(help="Manage the users of the streaming service and their permissions.")
     group.command("add")(add)
     group.command("list")(list_users)
     group.command("remove")(remove)

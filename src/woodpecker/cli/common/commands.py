@@ -1,6 +1,6 @@
 """Registers commands so that all of them parse their arguments in the same forgiving way.
 
-A ``Group`` is a ``typer.Typer``. Its commands also accept the global options (``--store``,
+A ``CommandGroup`` is a ``typer.Typer``. Its commands also accept the global options (``--store``,
 ``--output`` and so on) after their name, and negative numbers as arguments:
 
     group = Group(help="Manage the saved positions of a log's readers.")
@@ -42,7 +42,7 @@ DEFAULTS: dict[str, Any] = {"debug": False}  # of the others: None
 
 
 class Subcommands(TyperGroup):
-    """What typer builds from a ``Group``."""
+    """What typer builds from a ``CommandGroup``."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  click's or typer's own
         """Write the help in our own layout."""
@@ -50,7 +50,7 @@ class Subcommands(TyperGroup):
         formatter.write(help_text(ctx, {"Commands": rows}))
 
 
-class Group(typer.Typer):
+class CommandGroup(typer.Typer):
     """A group of related commands. Without arguments it prints its help."""
 
     def __init__(self, *, help: str, **settings: Any) -> None:  # noqa: ANN401  as typer.Typer

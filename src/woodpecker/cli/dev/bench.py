@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.dev.bench_run import (
     Run,
     measure,
@@ -23,7 +23,7 @@ from woodpecker.cli.dev.bench_run import (
 )
 from woodpecker.errors import InvalidRequest
 
-app = Group(
+app = CommandGroup(
     help="Run benchmarks.\n\nEach one measures Woodpecker and, in the same run, the limit "
     "of the disk or bucket below it.",
 )

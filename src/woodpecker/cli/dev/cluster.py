@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.host.home import expanded
 
@@ -48,7 +48,7 @@ FirstPort = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Run a trial cluster on this machine.")
+    group = CommandGroup(help="Run a trial cluster on this machine.")
     group.callback()(_group)
     group.command("cluster")(cluster)
     app.add_typer(group, name="dev")

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.errors import InvalidRequest
 
-app = Group(
+app = CommandGroup(
     help="Test Woodpecker in a deterministic simulator.\n\nThe simulator runs in one "
     "process on virtual time. Each seed injects different faults.",
 )

@@ -79,10 +79,10 @@ def append(
     The command takes the log over, which fences any other writer. It prints the first and the last
     seq (sequence number) once all entries are durable.
     """
-    from woodpecker.cli.log.appender import Request, append_input
+    from woodpecker.cli.log.appender import AppendOptions, append_input
 
     session: Session = ctx.obj
-    request = Request(
+    request = AppendOptions(
         name=name,
         source=one_source(file, entry, "--entry"),
         form=form,

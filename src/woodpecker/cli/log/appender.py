@@ -30,7 +30,7 @@ SESSION_CHUNK_BYTES = 1 << 20  # fixed: a producer's batches must be cut alike b
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class AppendOptions:
     """Specifies what to append and how to split it into entries."""
 
     name: str
@@ -54,7 +54,7 @@ class Appended:
     changed_timestamps: int = 0
 
 
-class Appender:
+class InputAppender:
     """Appends batches in order. With a producer session, each is numbered and written only once.
 
     A repeated run skips the batches that its session has already written. It resends the newest of
@@ -140,7 +140,7 @@ class Appender:
         )
 
 
-async def append_input(client: Client, request: Request) -> Appended:
+async def append_input(client: Client, request: AppendOptions) -> Appended:
     """Append the whole input. Raises: what makes it fail, with what was written before in the text."""
     chunk_bytes = CHUNK_BYTES if request.producer is None else SESSION_CHUNK_BYTES
     env, log = client.environment, await open_log(client, request.name, "produce")
@@ -164,7 +164,9 @@ async def append_input(client: Client, request: Request) -> Appended:
             manifest = await env.catalog.read(log.name, log_id=log.log_id)
             policy = manifest.options.timestamps
             timestamps = ChangedTimestamps(policy, manifest.timestamp_us, env.runtime.now_us)
-        appender = Appender(writer, by_session=request.producer is not None, timestamps=timestamps)
+        appender = InputAppender(
+            writer, by_session=request.producer is not None, timestamps=timestamps
+        )
         if feed is None:
             await appender.put(typed)
             done = await appender.finish()
@@ -178,7 +180,7 @@ async def append_input(client: Client, request: Request) -> Appended:
 
 
 async def _pass_on(
-    feed: Feed, request: Request, appender: Appender, progress: Progress
+    feed: Feed, request: AppendOptions, appender: InputAppender, progress: Progress
 ) -> Appended:
     cutter = make_cutter(request.form, request.entry_bytes)
     try:

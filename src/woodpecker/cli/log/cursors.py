@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
@@ -23,7 +23,7 @@ CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="The name of t
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Manage the saved positions of a log's readers.")
+    group = CommandGroup(help="Manage the saved positions of a log's readers.")
     group.command("list")(list_cursors)
     group.command("show")(show)
     group.command("commit")(commit)

@@ -24,7 +24,7 @@ from woodpecker.segments.prefetch import closing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ReadOptions:
     """Specifies which entries to print and in which format."""
 
     name: str
@@ -36,7 +36,7 @@ class Request:
     template: str | None = None
 
 
-async def copy_out(client: Client, request: Request, out: BinaryIO) -> None:
+async def copy_out(client: Client, request: ReadOptions, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Log.read_batches``; BrokenPipeError."""
     log = await open_log(client, request.name, "consume")
     start = await start_of(client.environment, log, request.start)
@@ -73,7 +73,7 @@ def _is_reversed(start: object, end: object) -> bool:
     return isinstance(start, int) and isinstance(end, int) and start > end
 
 
-async def _warn_if_beyond(client: Client, log: Log, end: object, request: Request) -> None:
+async def _warn_if_beyond(client: Client, log: Log, end: object, request: ReadOptions) -> None:
     if isinstance(end, int) and end > (tail := await log.tail()):
         warn_of_early_end(request.end, tail)
     elif isinstance(end, datetime) and end.timestamp() * 1e6 > client.environment.runtime.now_us():

@@ -14,7 +14,7 @@ from woodpecker.cli.common.times import amount, whole_milliseconds
 from woodpecker.core.amounts import bytes_in
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.options import BOUNDS
-from woodpecker.core.planning import Forecast, Load, Prices, Speeds, forecast
+from woodpecker.core.planning import Forecast, Prices, Speeds, Workload, forecast
 from woodpecker.errors import InvalidRequest
 
 LINGERS_MS = (0, 50, 250, 1000)
@@ -93,7 +93,7 @@ def plan(
     _check("linger_ms", linger_ms)
     _check("max_cost_per_month", max_cost_per_month)
     found = forecast(
-        Load(
+        Workload(
             bytes_s=parse_size(rate, "--rate"), entry_bytes=parse_size(entry, "--entry"), days=days
         ),
         linger_ms or (() if max_cost_per_month else LINGERS_MS),

@@ -75,7 +75,7 @@ def read(
     infer_rows: table_flags.InferRows = None,
 ) -> None:
     """Print the entries of a log."""
-    from woodpecker.cli.log.entry_output import Request, copy_out
+    from woodpecker.cli.log.entry_output import ReadOptions, copy_out
 
     session: Session = ctx.obj
     flags = table_flags.TableFlags(
@@ -86,7 +86,7 @@ def read(
         unknown_fields=unknown_fields,
         infer_rows=infer_rows,
     )
-    request = Request(
+    request = ReadOptions(
         name=name,
         start=start,
         end=end,

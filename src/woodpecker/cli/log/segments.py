@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.commands import Group
+from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -32,7 +32,7 @@ SegmentId = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = Group(help="Inspect, close and seal the segments of a log.")
+    group = CommandGroup(help="Inspect, close and seal the segments of a log.")
     group.command("list")(list_segments)
     group.command("show")(show)
     group.command("fence")(fence)

@@ -9,7 +9,7 @@ from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.values import Beat
-from woodpecker.kafka.ports import Refused, Topic
+from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
@@ -51,7 +51,7 @@ async def commit(context: RequestContext, request: OffsetCommitRequest) -> Offse
     try:
         offsets, errors, known = await offsets_to_commit(context, request.topics)
         error = await _write(context, request, offsets, known)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
     return OffsetCommitResponse(topics=topic_errors(request.topics, errors, error))
 
@@ -59,7 +59,7 @@ async def commit(context: RequestContext, request: OffsetCommitRequest) -> Offse
 async def offsets_to_commit(
     context: RequestContext, wanted: Sequence[CommittedTopic | TxnCommittedTopic]
 ) -> tuple[dict[int, Committed], dict[tuple[str, int], Error], dict[tuple[str, int], int]]:
-    """Return the acceptable offsets by vcid, and each partition's error and vcid. Raises: Refused."""
+    """Return the acceptable offsets by vcid, and each partition's error and vcid. Raises: KafkaRefusal."""
     asked = [(topic.name, one) for topic in wanted for one in topic.partitions]
     topics = await context.topics.find([topic.name for topic in wanted])
     known = _vcids_of([(name, one.partition_index) for name, one in asked], topics)
@@ -99,7 +99,7 @@ async def _write(
     offsets: Mapping[int, Committed],
     known: Mapping[tuple[str, int], int],
 ) -> Error:
-    """Write the offsets if the member may commit, and return the error code. Raises: Refused."""
+    """Write the offsets if the member may commit, and return the error code. Raises: KafkaRefusal."""
     if not request.group_id:
         return Error.INVALID_GROUP_ID
     check_group(context, request.group_id)

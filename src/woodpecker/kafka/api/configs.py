@@ -13,7 +13,7 @@ from woodpecker.kafka.api.topics import (
     warn_of_caveats,
 )
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused, Topic
+from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
@@ -60,7 +60,7 @@ async def describe_configs(
         )
         try:
             answer.configs = await _settings(context, asked, synonyms=request.include_synonyms)
-        except Refused as error:
+        except KafkaRefusal as error:
             answer.error_code, answer.error_message = error.reason, error.message
         return answer
 
@@ -89,7 +89,7 @@ async def _settings(
         shown = _shown(share_settings.SETTINGS, given, OF_GROUP)
     else:
         text = f"resources of type {asked.resource_type} have no settings"
-        raise Refused(Error.INVALID_REQUEST, text)
+        raise KafkaRefusal(Error.INVALID_REQUEST, text)
     keys = asked.configuration_keys
     chosen = [one for one in shown if keys is None or one.name in keys]
     for one in chosen if synonyms else ():
@@ -100,7 +100,7 @@ async def _settings(
 async def _topic(context: RequestContext, name: str) -> Topic:
     found = await context.topics.find([name])
     if not found:
-        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+        raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
     return found[0]
 
 
@@ -146,7 +146,7 @@ async def _alter(
         )
         try:
             await _configure(context, resource, validate_only=validate_only)
-        except Refused as error:
+        except KafkaRefusal as error:
             answer.error_code, answer.error_message = error.reason, error.message
         return answer
 
@@ -169,7 +169,7 @@ async def _configure(
         return
     if resource.resource_type != TOPIC:
         text = "only topics and share groups have settings to change; give the others to `up`"
-        raise Refused(Error.INVALID_REQUEST, text)
+        raise KafkaRefusal(Error.INVALID_REQUEST, text)
     topic = await managed_topic(context, name)
     changes = _changes(resource, topic.settings)
     check(changes, topic.settings)
@@ -186,16 +186,16 @@ def _changes(
 
 
 def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:
-    """Return a setting's new value, or None if it is deleted. Raises: Refused."""
+    """Return a setting's new value, or None if it is deleted. Raises: KafkaRefusal."""
     name, operation = change.name, change.config_operation
     if operation in (SET, DELETE):
         return change.value if operation == SET else None
     if operation not in (APPEND, SUBTRACT):
-        raise Refused(Error.INVALID_REQUEST, f"{name}: there is no operation {operation}")
+        raise KafkaRefusal(Error.INVALID_REQUEST, f"{name}: there is no operation {operation}")
     setting = SETTINGS.get(name)
     if setting is None or setting.type is not Type.LIST or change.value is None:
         text = f"{name}: only a setting that is a list can have a value appended or subtracted"
-        raise Refused(Error.INVALID_CONFIG, text)
+        raise KafkaRefusal(Error.INVALID_CONFIG, text)
     # As in Kafka, a topic without the setting begins with its default.
     before, given = _items(stored.get(name, setting.default or "")), _items(change.value)
     if operation == APPEND:

@@ -16,7 +16,7 @@ from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
 from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX
-from woodpecker.kafka.ports import Refused, is_name
+from woodpecker.kafka.ports import KafkaRefusal, is_name
 from woodpecker.kafka.topic_ids import topic_id, vcid_in
 from woodpecker.kafka.topic_matching import matcher
 from woodpecker.kafka.wire.consumer_groups_api import (
@@ -66,7 +66,7 @@ async def heartbeat(
     except Rejected as rejected:
         context.warn_of(f"group {request.group_id!r}", rejected.reason, rejected.message)
         return ConsumerHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return ConsumerHeartbeatResponse(error_code=error, error_message=refused.message)
 
@@ -74,7 +74,7 @@ async def heartbeat(
 async def _heartbeat(
     context: RequestContext, request: ConsumerHeartbeatRequest
 ) -> ConsumerHeartbeatResponse:
-    """Raises: Refused."""
+    """Raises: KafkaRefusal."""
     name, cluster = request.group_id, context.brokers.cluster_id
     if await context.feature_level() < CONSUMER_PROTOCOL:
         raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
@@ -133,7 +133,7 @@ def _validate(context: RequestContext, request: ConsumerHeartbeatRequest) -> Non
     if request.subscribed_topic_regex:
         try:
             matcher(request.subscribed_topic_regex)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             raise Rejected(refused.reason, refused.message) from None
 
 
@@ -181,7 +181,7 @@ def _settings(context: RequestContext, request: ConsumerHeartbeatRequest) -> dic
 async def _topics(
     context: RequestContext, request: ConsumerHeartbeatRequest, settings: Mapping[str, Any]
 ) -> tuple[MatchedTopic, ...] | None:
-    """Return the topics that the member should read, or None to keep them. Raises: Refused."""
+    """Return the topics that the member should read, or None to keep them. Raises: KafkaRefusal."""
     known = context.coordinator.find(request.group_id).consumers.members.get(request.member_id)
     if request.member_epoch == JOIN:
         known = GroupMember(id="")
@@ -194,7 +194,7 @@ async def _topics(
             found = await context.topic_matcher.match(
                 names, pattern, all_topics(context), context.runtime, is_new=is_new
             )
-    except (Refused, TimeoutError):
+    except (KafkaRefusal, TimeoutError):
         if is_new:
             raise
         return None  # the group goes on while the store is unreachable
@@ -212,7 +212,7 @@ async def describe(
     for name in request.group_ids:
         try:
             groups.append(await _described(context, name, access))
-        except Refused as refused:
+        except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
             groups.append(
                 DescribedConsumerGroup(group_id=name, error_code=error, error_message=text)
@@ -223,12 +223,12 @@ async def describe(
 async def _described(
     context: RequestContext, name: str, access: GroupAccess
 ) -> DescribedConsumerGroup:
-    """Raises: Refused."""
+    """Raises: KafkaRefusal."""
     running = await proven_group(context, name, access)
     group, stored = running.consumers, running.log.groups.get(name)
     if not running.uses_consumer_protocol or access.is_hidden(running.group, stored):
         text = f"there is no group {name[:300]!r} with group.protocol=consumer"
-        raise Refused(Error.GROUP_ID_NOT_FOUND, text)
+        raise KafkaRefusal(Error.GROUP_ID_NOT_FOUND, text)
     shown = access.shown_members(running.group, stored)
     return DescribedConsumerGroup(
         group_id=name,

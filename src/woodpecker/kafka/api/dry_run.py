@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.quotas import channels_problem, limited
 from woodpecker.streaming.core.records import MOST_PARTITIONS
@@ -20,17 +20,19 @@ class DryRun:
         self._counts: dict[str, dict[str, int]] = {}  # partitions by quota and channel
 
     async def admit(self, name: str, partitions: int) -> None:
-        """Check that the topic may have this many partitions in all. Raises: Refused."""
+        """Check that the topic may have this many partitions in all. Raises: KafkaRefusal."""
         rules = self._context.authorizer.rules
         limits = [] if rules is None else list(limited(rules, name))
         async with self._turn:
             for names, most in limits:
                 counts = await self._counts_under(names)
                 if sum(counts.values()) - counts.get(name, 0) + partitions > most:
-                    raise Refused(Error.POLICY_VIOLATION, channels_problem(names, most).message)
+                    raise KafkaRefusal(
+                        Error.POLICY_VIOLATION, channels_problem(names, most).message
+                    )
             if partitions > MOST_PARTITIONS:
                 text = f"{partitions} partitions: give 1 to {MOST_PARTITIONS}"
-                raise Refused(Error.INVALID_REQUEST, text)
+                raise KafkaRefusal(Error.INVALID_REQUEST, text)
             for names, _ in limits:
                 self._counts[names][name] = partitions
 

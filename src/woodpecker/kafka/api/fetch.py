@@ -20,7 +20,7 @@ from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import Watched
-from woodpecker.kafka.ports import READ_COMMITTED, Fetched, Refused
+from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -94,7 +94,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     session = context.session.fetch_session
     try:
         asked = session.partitions_for(request, context.session.version)
-    except Refused as refusal:
+    except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
     topics = [_Topic(name, rows) for name, rows in asked]
     await _FetchPoll(context, request).run(topics)
@@ -108,14 +108,14 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
 
 
 def count_consumer(context: RequestContext, topic: str) -> None:
-    """Raise Refused if this client would be one consumer too many for a quota on the topic."""
+    """Raise KafkaRefusal if this client would be one consumer too many for a quota on the topic."""
     quotas, rules = context.quotas, context.authorizer.rules
     if quotas is None or rules is None or not rules.quotas:
         return
     client = id(context.session)
     context.session.on_close = partial(quotas.disconnected, client)
     if refusal := quotas.fetched(client, topic):
-        raise Refused(Error.POLICY_VIOLATION, refusal.message)
+        raise KafkaRefusal(Error.POLICY_VIOLATION, refusal.message)
 
 
 class _FetchPoll:
@@ -161,7 +161,7 @@ class _FetchPoll:
         try:
             check(self._context, Right.READ, topic.name)
             count_consumer(self._context, topic.name)
-        except Refused as refusal:
+        except KafkaRefusal as refusal:
             self._size -= sum(read.size_bytes for read in earlier.values())
             topic.idle = [None] * len(topic.rows)
             for position, asked in enumerate(topic.rows):
@@ -183,11 +183,11 @@ class _FetchPoll:
                 continue
             try:
                 await self._read(topic, position, asked)
-            except Refused as refusal:
+            except KafkaRefusal as refusal:
                 topic.reads[position] = self._refused(topic.name, asked, refusal)
 
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
-        """Read one partition as far as the response has room. Raises: Refused."""
+        """Read one partition as far as the response has room. Raises: KafkaRefusal."""
         context, index = self._context, asked.partition
         room = self._max_bytes - self._size
         if room <= 0 and self._size:
@@ -232,7 +232,7 @@ class _FetchPoll:
         response = topic.idle[position] = b"".join(self._encoded(watched.index, watched.at_end))
         self._cache.remember(watched, topic.rows.encoded[position], response)
 
-    def _refused(self, topic: str, asked: FetchPartition, refusal: Refused) -> _Read:
+    def _refused(self, topic: str, asked: FetchPartition, refusal: KafkaRefusal) -> _Read:
         self._is_due = True
         error = fetch_error_of(refusal)
         self._context.warn(topic, error, refusal.message)
@@ -263,8 +263,8 @@ def _has_more(found: Fetched, end: int) -> bool:
 
 
 def _check_epoch(asked: FetchPartition, leader_epoch: int) -> None:
-    """Raise Refused if the client knows another leader epoch, so that it refreshes its metadata."""
+    """Raise KafkaRefusal if the client knows another leader epoch, so that it refreshes its metadata."""
     epoch = asked.current_leader_epoch
     if epoch not in (-1, leader_epoch):
         error = Error.FENCED_LEADER_EPOCH if epoch < leader_epoch else Error.UNKNOWN_LEADER_EPOCH
-        raise Refused(error, f"the leader epoch is {leader_epoch}, not {epoch}")
+        raise KafkaRefusal(error, f"the leader epoch is {leader_epoch}, not {epoch}")

@@ -13,8 +13,8 @@ from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
 from woodpecker.kafka.api.refusals import Rejected
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
-from woodpecker.kafka.groups.values import Group, Member
-from woodpecker.kafka.ports import Refused, Topics
+from woodpecker.kafka.groups.values import LiveGroup, LiveMember
+from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
@@ -35,7 +35,7 @@ def topic_error(context: RequestContext, topic: str) -> Error:
     """Return the error code if the client may not read the topic, and audit the refusal."""
     try:
         check(context, Right.READ, topic)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return refused.reason
     return Error.NONE
 
@@ -44,7 +44,7 @@ def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> 
     """Return whether the user may read the topic. One that is hidden from them does not exist.
 
     Raises:
-        Refused: The user names a topic that they see but may not read, or nothing is known yet.
+        KafkaRefusal: The user names a topic that they see but may not read, or nothing is known yet.
     """
     refused = refusal(context, Right.READ, topic)
     if refused is None:
@@ -68,23 +68,23 @@ class GroupAccess:
         self._names: dict[int, str] | None = None
 
     async def load(self) -> None:
-        """Map vcids to topic names, because offsets are stored by vcid. Raises: Refused."""
+        """Map vcids to topic names, because offsets are stored by vcid. Raises: KafkaRefusal."""
         if self._names is None and not self.is_unlimited:
             found = await all_topics(self._context).list()
             self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
-    def is_hidden(self, group: Group, stored: StoredGroup | None) -> bool:
+    def is_hidden(self, group: LiveGroup, stored: StoredGroup | None) -> bool:
         """Return whether the group has topics and the client may read none of them."""
         if self.is_unlimited:
             return False
         topics = {*_subscribed(group), *self._committed(stored)}
         return bool(topics) and not any(is_readable(self._context, topic) for topic in topics)
 
-    def reads_all(self, group: Group, stored: StoredGroup | None) -> bool:
+    def reads_all(self, group: LiveGroup, stored: StoredGroup | None) -> bool:
         """Return whether the client may read every topic of the group."""
         return self.is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
 
-    def shown_members(self, group: Group, stored: StoredGroup | None) -> list[Member]:
+    def shown_members(self, group: LiveGroup, stored: StoredGroup | None) -> list[LiveMember]:
         """Return only the members whose topics the client may all read, as metadata names them."""
         if self.reads_all(group, stored):
             return list(group.members.values())
@@ -113,7 +113,7 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     partitions.
 
     Raises:
-        Refused: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER or LEADER_NOT_AVAILABLE.
+        KafkaRefusal: TOPIC_AUTHORIZATION_FAILED, NOT_LEADER_OR_FOLLOWER or LEADER_NOT_AVAILABLE.
     """
     running = context.coordinator.find(name)
     consumers = running.consumers.members
@@ -134,10 +134,10 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     if access.is_hidden(running.group, running.log.groups.get(name)):
         text = "its members read only topics that this user may not read: choose another group.id"
         note(context, "use group", name, refused=text)
-        raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
+        raise KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, text)
 
 
-def _subscribed(group: Group) -> Iterator[str]:
+def _subscribed(group: LiveGroup) -> Iterator[str]:
     if group.protocol_type == CONSUMER:
         for member in group.members.values():
             yield from topics_of(member) or ()

@@ -14,8 +14,8 @@ from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
 from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
-from woodpecker.kafka.groups.values import Group, Member, Phase
-from woodpecker.kafka.ports import GroupLog, Refused
+from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase
+from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     DeletedGroup,
@@ -42,7 +42,7 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
     access = GroupAccess(context)
     try:
         await access.load()
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
     states = {state.strip().lower() for state in request.states_filter}
     types = {kind.strip().lower() for kind in request.types_filter}
@@ -56,7 +56,7 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
 
 def _consumer_groups(context: RequestContext, access: GroupAccess) -> Iterator[ListedGroup]:
     for name, running, home in context.coordinator.all():
-        known, group = home.groups.get(name), Group() if running is None else running.group
+        known, group = home.groups.get(name), LiveGroup() if running is None else running.group
         if (known is not None or group.members) and not access.is_hidden(group, known):
             yield _listed(name, running, home)
 
@@ -80,7 +80,7 @@ def _listed(name: str, running: RunningGroup | None, home: GroupLog) -> ListedGr
         return ListedGroup(
             group_id=name, protocol_type=CONSUMER, group_state=state, group_type=CONSUMER
         )
-    known, group = home.groups.get(name), Group() if running is None else running.group
+    known, group = home.groups.get(name), LiveGroup() if running is None else running.group
     kind = group.protocol_type
     if not kind and known is not None and known.generation is not None:
         kind = known.generation.protocol_type
@@ -101,7 +101,7 @@ async def describe_groups(
             running = context.coordinator.find(name)
             await running.log.prove()
             groups.append(_described(name, running, access))
-        except Refused as refused:
+        except KafkaRefusal as refused:
             groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
     return DescribeGroupsResponse(groups=groups)
 
@@ -119,7 +119,7 @@ def _described(name: str, running: RunningGroup, access: GroupAccess) -> Describ
     )
 
 
-def _members(group: Group, members: Iterable[Member]) -> list[DescribedMember]:
+def _members(group: LiveGroup, members: Iterable[LiveMember]) -> list[DescribedMember]:
     return [
         DescribedMember(
             member_id=one.id,
@@ -141,7 +141,7 @@ async def delete_groups(
     for name in request.groups_names:
         try:
             error = await _delete(context, name, access)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             error = group_error_of(refused)
         results.append(DeletedGroup(group_id=name, error_code=error))
     return DeleteGroupsResponse(results=results)
@@ -168,7 +168,7 @@ async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Er
 
 
 async def proven_group(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
-    """Return the group after a proof of ownership. Raises: Refused.
+    """Return the group after a proof of ownership. Raises: KafkaRefusal.
 
     The caller must await nothing between inspecting the group and changing it.
     """
@@ -194,7 +194,7 @@ async def delete_offsets(
         errors = _deletion_errors(context, request, group, known)
         allowed = [key for key, error in errors.items() if not error]
         await running.log.forget(name, [known[key] for key in allowed])
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return OffsetDeleteResponse(error_code=group_error_of(refused))
     for topic in sorted({topic for topic, _ in allowed}):
         note(context, f"delete offsets in {topic} of group", name)
@@ -204,7 +204,7 @@ async def delete_offsets(
 def _deletion_errors(
     context: RequestContext,
     request: OffsetDeleteRequest,
-    group: Group,
+    group: LiveGroup,
     known: Mapping[tuple[str, int], int],
 ) -> dict[tuple[str, int], Error]:
     errors = {}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from woodpecker.core.scram import HASHES
 from woodpecker.kafka.connection import Last
-from woodpecker.kafka.ports import Partition, Refused, Topic, Topics
+from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import (
     SaslAuthenticateRequest,
@@ -94,7 +94,7 @@ def _answer(context: RequestContext, text: str) -> str:
 # ----------------------------------------------------------------------------------- permissions
 
 
-def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None:
+def refusal(context: RequestContext, right: Right, topic: str) -> KafkaRefusal | None:
     """Return why the client lacks this permission on the topic, or None if it has it."""
     found = context.authorizer.refusal(right, topic, context.session.principal or _ANYBODY)
     if found is None:
@@ -103,11 +103,11 @@ def refusal(context: RequestContext, right: Right, topic: str) -> Refused | None
         refusals.ErrorCode.NOT_FOUND: Error.UNKNOWN_TOPIC_OR_PARTITION,
         refusals.ErrorCode.DENIED: Error.TOPIC_AUTHORIZATION_FAILED,
     }
-    return Refused(reasons.get(found.kind, Error.LEADER_NOT_AVAILABLE), found.message)
+    return KafkaRefusal(reasons.get(found.kind, Error.LEADER_NOT_AVAILABLE), found.message)
 
 
 def check(context: RequestContext, right: Right, topic: str) -> None:
-    """Raise Refused if the user lacks the permission. A topic hidden from them is unknown."""
+    """Raise KafkaRefusal if the user lacks the permission. A topic hidden from them is unknown."""
     found = refusal(context, right, topic)
     if found is not None:
         note(context, right, topic, refused=found.message)
@@ -115,11 +115,11 @@ def check(context: RequestContext, right: Right, topic: str) -> None:
 
 
 def check_group(context: RequestContext, group: str) -> None:
-    """Raise Refused if the user may not use this consumer group."""
+    """Raise KafkaRefusal if the user may not use this consumer group."""
     found = context.authorizer.group_refusal(group, context.session.principal or Principal())
     if found is not None:
         note(context, "use group", group, refused=found.message)
-        raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, found.message)
+        raise KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, found.message)
 
 
 def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
@@ -131,7 +131,7 @@ def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -
 async def open_partition(
     context: RequestContext, right: Right, topic: str, index: int
 ) -> Partition:
-    """Check the client's permission and open the partition. Raises: Refused."""
+    """Check the client's permission and open the partition. Raises: KafkaRefusal."""
     check(context, right, topic)
     return await context.partitions.open(topic, index)
 

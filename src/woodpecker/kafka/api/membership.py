@@ -11,7 +11,7 @@ from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FindCoordinatorRequest,
@@ -69,7 +69,7 @@ async def _find_home(
             await transactions_for(context, key)
         # A transactional id has the same coordinator as a group of that name would.
         node = await context.groups.coordinator(key)
-    except Refused as error:
+    except KafkaRefusal as error:
         code = group_error_of(error) if is_group else txn_error_of(context, key, error)
         return FindCoordinatorResponse(error_code=code, error_message=error.message)
     for broker in await context.brokers.all(context.session.listener):
@@ -137,7 +137,7 @@ async def _ask(
         if changing is not None:
             await check_newcomer(context, group, changing)
         return await context.coordinator.find(group).ask(make)  # type: ignore[return-value]
-    except Refused as error:
+    except KafkaRefusal as error:
         return failed(group_error_of(error))
 
 

@@ -11,7 +11,7 @@ from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import Later
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FetchedGroup,
@@ -61,7 +61,7 @@ async def _fetch_many(context: RequestContext, request: OffsetFetchRequest) -> O
         while True:
             try:
                 return await _look_up(context, group, is_stable=request.require_stable)
-            except Refused as refused:
+            except KafkaRefusal as refused:
                 if refused.reason not in PASSING or backoff.is_overdue():
                     return _unknown(group, group_error_of(refused))
             await backoff.pause()
@@ -78,7 +78,7 @@ def _unknown(request: OffsetFetchGroup, error: Error) -> FetchedGroup:
 async def _look_up(
     context: RequestContext, request: OffsetFetchGroup, *, is_stable: bool
 ) -> FetchedGroup:
-    """Build the response in one attempt. Raises: Refused."""
+    """Build the response in one attempt. Raises: KafkaRefusal."""
     check_group(context, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     groups = context.groups

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.kafka.api.login import note, open_partition
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import READ_COMMITTED, Refused
+from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
     DeleteRecordsPartitionResponse,
@@ -56,7 +56,7 @@ async def _offset(
         elif (found := await partition.find_time(time_ms, committed=committed)) is not None:
             answer.offset, answer.timestamp = found.offset, found.time_ms
             answer.leader_epoch = found.leader_epoch
-    except Refused as error:
+    except KafkaRefusal as error:
         answer.error_code = code = error.reason
         context.warn(topic, code, error.message)
     return answer
@@ -84,7 +84,7 @@ async def _epoch_end(
         else:
             answer.end_offset = await partition.end_offset()
             answer.leader_epoch = asked.leader_epoch
-    except Refused as error:
+    except KafkaRefusal as error:
         answer.error_code = error.reason
     return answer
 
@@ -104,7 +104,7 @@ async def delete_records(
                 )
                 answer.low_watermark = await partition.delete_records(one.offset)
                 note(context, "delete records of", f"{topic.name}:{one.partition_index}")
-            except Refused as error:
+            except KafkaRefusal as error:
                 answer.error_code = error.reason
             partitions.append(answer)
         topics.append(DeleteRecordsTopicResponse(name=topic.name, partitions=partitions))

@@ -31,10 +31,10 @@ from woodpecker.kafka.connection import HangUp, Later, Silence
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import (
     BatchRules,
+    KafkaRefusal,
     NewBatch,
     Outcome,
     Partition,
-    Refused,
     is_name,
 )
 from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
@@ -107,12 +107,12 @@ async def produce(context: RequestContext, request: ProduceRequest) -> Later:
     )
 
 
-async def _verify(context: RequestContext, request: ProduceRequest) -> _Transaction | Refused:
+async def _verify(context: RequestContext, request: ProduceRequest) -> _Transaction | KafkaRefusal:
     """Check all partitions to which a transaction writes for the first time, together [C68]."""
     name = request.transactional_id or ""
     try:
         transactions = await transactions_for(context, name)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return refused
     written: dict[Holder, list[tuple[str, int]]] = {}
     for topic in request.topic_data:
@@ -132,14 +132,14 @@ async def _verify(context: RequestContext, request: ProduceRequest) -> _Transact
 
 
 def _transaction_of(
-    txn: _Transaction | Refused | None, vcid: int, head: BatchHead
+    txn: _Transaction | KafkaRefusal | None, vcid: int, head: BatchHead
 ) -> tuple[str, Verified | Refusal | None]:
-    """Return the id of a transactional batch, and what its coordinator said. Raises: Refused."""
+    """Return the id of a transactional batch, and what its coordinator said. Raises: KafkaRefusal."""
     if txn is None:
         text = "a transactional batch in a request without a transactional id"
-        raise Refused(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
-    if isinstance(txn, Refused):
-        raise Refused(txn.reason, txn.message)
+        raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
+    if isinstance(txn, KafkaRefusal):
+        raise KafkaRefusal(txn.reason, txn.message)
     return txn.name, txn.answers.get((vcid, head.producer_id, head.producer_epoch))
 
 
@@ -150,7 +150,7 @@ async def _limited(context: RequestContext, request: ProduceRequest) -> list[Par
         if refusal(context, Right.WRITE, topic.name) is None:
             for sent in topic.partition_data:
                 # The batch gets the same refusal later, and the response reports it then.
-                with suppress(Refused):
+                with suppress(KafkaRefusal):
                     found.append(await context.partitions.open(topic.name, sent.index))
     return found
 
@@ -175,7 +175,7 @@ async def _begin(
     context: RequestContext,
     one: _PendingBatch,
     sent: ProducePartition,
-    txn: _Transaction | Refused | None,
+    txn: _Transaction | KafkaRefusal | None,
 ) -> None:
     try:
         data = sent.records or b""
@@ -206,12 +206,12 @@ async def _begin(
         one.offset = partition.produce(batch, context.session.producers)
     except BadBatch as error:
         one.error, one.message = batch_error_of(error), str(error)
-    except Refused as error:
+    except KafkaRefusal as error:
         one.error, one.message = error.reason, error.message
 
 
 def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: bytes) -> None:
-    """Raise BadBatch or Refused if a setting of the topic forbids this batch."""
+    """Raise BadBatch or KafkaRefusal if a setting of the topic forbids this batch."""
     if len(data) > rules.max_bytes:
         text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
         raise BadBatch(Defect.TOO_LARGE, text)
@@ -224,7 +224,7 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
     oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
     if any(NO_TIME != record.time_ms < oldest_ms for record in records):
         text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
-        raise Refused(Error.INVALID_TIMESTAMP, text)
+        raise KafkaRefusal(Error.INVALID_TIMESTAMP, text)
 
 
 async def _validate_keys(context: RequestContext, data: bytes) -> None:
@@ -248,7 +248,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
     later ones are refused until it is retried. Otherwise they would overtake it (S2).
 
     Raises:
-        Refused: The partition cannot be opened, or an earlier batch must come first.
+        KafkaRefusal: The partition cannot be opened, or an earlier batch must come first.
         HangUp: The client writes to too many partitions that are not served here.
     """
     early, key = context.session.early, (one.topic, one.index, head.producer_id)
@@ -259,7 +259,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
             first = sequence
     try:
         partition = await open_partition(context, Right.WRITE, one.topic, one.index)
-    except Refused:
+    except KafkaRefusal:
         if head.producer_id >= 0 and is_name(one.topic):
             early[key] = head.producer_epoch, first, context.runtime.monotonic_ms() + EARLY_MS
         if len(early) > EARLY_MAX_COUNT:
@@ -267,7 +267,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
         raise
     if comes_after(head.sequence, first):
         text = f"sequence {first} was refused temporarily and must be sent again first"
-        raise Refused(Error.LEADER_NOT_AVAILABLE, text)
+        raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
     early.pop(key, None)
     return partition
 
@@ -301,7 +301,7 @@ def _finish_one(one: _PendingBatch) -> ProducePartitionResponse:
                 base_offset=one.offset.result(),
                 log_append_time_ms=one.append_time_ms,
             )
-        except Refused as error:
+        except KafkaRefusal as error:
             one.error, one.message = error.reason, error.message
     return ProducePartitionResponse(
         index=one.index, error_code=one.error, error_message=one.message

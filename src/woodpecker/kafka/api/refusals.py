@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.codec.kafka_records import BadBatch, Defect
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 
 # Java's consumer handles only a few errors in a Fetch and fails on any other (FetchCollector).
@@ -26,7 +26,7 @@ _DEFECTS = {
 }
 
 
-class Rejected(Refused):
+class Rejected(KafkaRefusal):
     """Reports an error that goes to a group member as it is, and into the server's log."""
 
 
@@ -35,11 +35,11 @@ def batch_error_of(bad: BadBatch) -> Error:
     return _DEFECTS[bad.defect]
 
 
-def fetch_error_of(refused: Refused) -> Error:
+def fetch_error_of(refused: KafkaRefusal) -> Error:
     """Return the error code with which a Fetch reports the refusal."""
     return _IN_FETCH.get(refused.reason, refused.reason)
 
 
-def group_error_of(refused: Refused) -> Error:
+def group_error_of(refused: KafkaRefusal) -> Error:
     """Return the error code with which a group coordinator reports the refusal."""
     return _IN_GROUPS.get(refused.reason, refused.reason)

@@ -9,7 +9,7 @@ from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_er
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import QueueProgress, Refused, Topic
+from woodpecker.kafka.ports import KafkaRefusal, QueueProgress, Topic
 from woodpecker.kafka.share_coordinator import RunningShareGroup
 from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire import share_groups_api as api
@@ -36,7 +36,7 @@ async def _has_workers(group: RunningShareGroup) -> bool:
     for name, topic in group.stored.topics.items():
         try:
             found = await group.queues.progress(group.name, name, topic.vcid)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
                 raise
         else:
@@ -48,7 +48,9 @@ async def _has_workers(group: RunningShareGroup) -> bool:
 async def _check_empty(group: RunningShareGroup) -> None:
     # Members are not stored. Until they have found a new coordinator, only the queues know of them.
     if (not group.state.has_had_members and await _has_workers(group)) or group.state.members:
-        raise Refused(Error.NON_EMPTY_GROUP, f"group {group.name!r} has members: stop them first")
+        raise KafkaRefusal(
+            Error.NON_EMPTY_GROUP, f"group {group.name!r} has members: stop them first"
+        )
 
 
 # ------------------------------------------------------------------------------------ describing
@@ -63,7 +65,7 @@ async def describe_offsets(
         answer = api.ShareGroupOffsets(group_id=asked.group_id)
         try:
             answer.topics = await _offsets(context, asked, access)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             answer.error_code, answer.error_message = group_error_of(refused), refused.message
         groups.append(answer)
     return api.DescribeShareOffsetsResponse(groups=groups)
@@ -117,7 +119,7 @@ async def alter_offsets(
                 await _alter(context, group, one, topics.get(one.topic_name))
                 for one in request.topics
             ]
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.AlterShareOffsetsResponse(error_code=error, error_message=refused.message)
     return api.AlterShareOffsetsResponse(responses=responses)
@@ -178,21 +180,21 @@ async def delete_offsets(
                 responses.append(
                     api.DeletedShareTopic(topic_name=name, topic_id=known, error_code=error)
                 )
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.DeleteShareOffsetsResponse(error_code=error, error_message=refused.message)
     return api.DeleteShareOffsetsResponse(responses=responses)
 
 
 async def delete_group(context: RequestContext, name: str, access: GroupAccess) -> None:
-    """Delete a share group with its queues and settings, after a proof. Raises: Refused."""
+    """Delete a share group with its queues and settings, after a proof. Raises: KafkaRefusal."""
     group = await share_groups.find(context, name)
     async with group.state.lock:
         share_groups.check_exists(group, access)
         if not access.reads_all(*group.as_consumers()):
             text = "it reads topics that this user may not read"
             note(context, "delete group", name, refused=text)
-            raise Refused(Error.GROUP_AUTHORIZATION_FAILED, text)
+            raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
         await _check_empty(group)
         for topic in list(group.stored.topics):
             await _delete_topic(group, topic)
@@ -203,7 +205,7 @@ async def delete_group(context: RequestContext, name: str, access: GroupAccess) 
 async def _delete_topic(group: RunningShareGroup, name: str) -> None:
     try:
         await group.queues.delete(group.name, name, group.stored.topics[name].vcid)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         # The queues of a deleted topic are gone with it.
         if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
             raise

@@ -9,7 +9,7 @@ from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.share import as_consumers
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 
 
@@ -17,20 +17,20 @@ async def group_settings(context: RequestContext, name: str) -> dict[str, str]:
     """Return the settings that a group was given, if the client may read all its topics.
 
     Raises:
-        Refused: GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION or LEADER_NOT_AVAILABLE.
+        KafkaRefusal: GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION or LEADER_NOT_AVAILABLE.
     """
     try:
         queues = await queues_for(context, name)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED:
-            raise Refused(Error.GROUP_AUTHORIZATION_FAILED, refused.message) from None
+            raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, refused.message) from None
         raise
     found, access = await queues.configure(name, {}), GroupAccess(context)
     await access.load()
     if not access.reads_all(*as_consumers({}, found.vcids)):
         text = "the group reads topics that this user may not read"
         note(context, "use group", name, refused=text)
-        raise Refused(Error.GROUP_AUTHORIZATION_FAILED, text)
+        raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
     return dict(found.settings)
 
 

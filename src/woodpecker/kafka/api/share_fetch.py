@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
 
 from woodpecker.kafka.api.fetch import ANSWER_MAX_BYTES, WAIT_MAX_MS, count_consumer
@@ -12,7 +12,7 @@ from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Queues, Refused, SharedPartition, Topic
+from woodpecker.kafka.ports import KafkaRefusal, Queues, SharedPartition, Topic
 from woodpecker.kafka.share_session import Key, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
@@ -31,7 +31,7 @@ async def fetch(context: RequestContext, request: api.ShareFetchRequest) -> api.
     session = context.session.share_session
     try:
         queues = await _begin(context, request)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.ShareFetchResponse(error_code=error, error_message=refused.message)
     answers = {key: api.FetchedSharePartition(partition_index=key[1]) for key, _ in _named(request)}
@@ -60,7 +60,7 @@ async def acknowledge(
     """Apply acknowledgements, and respond when they are durable."""
     try:
         await _begin(context, request)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.ShareAcknowledgeResponse(error_code=error, error_message=refused.message)
     acknowledged = _Acknowledgements(context, request)
@@ -91,29 +91,29 @@ def _lock_ms(context: RequestContext) -> int:
 
 
 async def _begin(context: RequestContext, request: Request) -> Queues:
-    """Check a request, and open or continue its session. Raises: Refused."""
+    """Check a request, and open or continue its session. Raises: KafkaRefusal."""
     group, member, epoch = request.group_id or "", request.member_id, request.share_session_epoch
     queues, session = await queues_for(context, group), context.session.share_session
     if not member:
-        raise Refused(Error.INVALID_REQUEST, "the member id is empty")
+        raise KafkaRefusal(Error.INVALID_REQUEST, "the member id is empty")
     if isinstance(request, api.ShareAcknowledgeRequest):
         session.advance(group, member, epoch)
         return queues
     if epoch != api.OPEN:
         session.advance(group, member, epoch)
     elif any(batches for _, batches in _named(request)):
-        raise Refused(Error.INVALID_REQUEST, "a new session has nothing to acknowledge")
+        raise KafkaRefusal(Error.INVALID_REQUEST, "a new session has nothing to acknowledge")
     else:
         session.open(group, member)
     if request.share_acquire_mode not in (api.BATCH_OPTIMIZED, api.RECORD_LIMIT):
-        raise Refused(Error.INVALID_REQUEST, f"there is no mode {request.share_acquire_mode}")
+        raise KafkaRefusal(Error.INVALID_REQUEST, f"there is no mode {request.share_acquire_mode}")
     session.wanted |= {key: None for key, _ in _named(request)}
     for topic in request.forgotten_topics_data:
         for index in topic.partitions:
             session.wanted.pop((topic.topic_id, index), None)
     if len(session.wanted) > PARTITIONS_MAX:
         session.close()
-        raise Refused(
+        raise KafkaRefusal(
             Error.INVALID_REQUEST, f"a session may have at most {PARTITIONS_MAX} partitions"
         )
     return queues
@@ -123,8 +123,8 @@ class _Acknowledgements:
     """Applies the acknowledgements of a request at once. Each partition takes all or none."""
 
     def __init__(self, context: RequestContext, request: Request) -> None:
-        self._refusals: dict[Key, Refused] = {}
-        self._writes: list[tuple[Key, asyncio.Future[Refused | None]]] = []
+        self._refusals: dict[Key, KafkaRefusal] = {}
+        self._writes: list[tuple[Key, Awaitable[KafkaRefusal | None]]] = []
         for key, batches in _named(request):
             if not batches:
                 continue
@@ -133,13 +133,13 @@ class _Acknowledgements:
                 partition = context.session.share_session.attached.get(key)
                 if partition is None:
                     text = "this session holds no messages of the partition"
-                    raise Refused(Error.INVALID_RECORD_STATE, text)
+                    raise KafkaRefusal(Error.INVALID_RECORD_STATE, text)
                 check(context, Right.READ, partition.topic)
                 self._writes.append((key, partition.settle(dispositions)))
-            except Refused as refused:
+            except KafkaRefusal as refused:
                 self._refusals[key] = refused
 
-    async def outcomes(self) -> dict[Key, Refused]:
+    async def outcomes(self) -> dict[Key, KafkaRefusal]:
         """Wait until they are durable, and return why those of some partitions are not."""
         for key, write in self._writes:
             if (refused := await write) is not None:
@@ -233,7 +233,7 @@ class _SharePoll:
                     count_consumer(self._context, partition.topic)
                     allowed.add(partition.topic)
                 usable[key] = partition
-            except Refused as refused:
+            except KafkaRefusal as refused:
                 self._session.detach(key)
                 self._refuse(key, partition.topic, refused)
         return usable
@@ -247,15 +247,17 @@ class _SharePoll:
             name = topic.name
             check(self._context, Right.READ, name)
             if not 0 <= index < len(topic.partitions):
-                raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {index}")
+                raise KafkaRefusal(
+                    Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {index}"
+                )
             self._session.attached[key] = await self._queues.attach(
                 self._request.group_id or "", name, index, topic.partitions[index].vcid
             )
-        except Refused as refused:
+        except KafkaRefusal as refused:
             self._refuse(key, name, refused)
 
     async def _topic(self, topic_id: bytes) -> Topic:
-        """Return the topic that has this id now, unless it is hidden. Raises: Refused."""
+        """Return the topic that has this id now, unless it is hidden. Raises: KafkaRefusal."""
         context = self._context
         if topic_id not in self._topics:
             vcid = vcid_in(context.brokers.cluster_id, topic_id)
@@ -264,10 +266,10 @@ class _SharePoll:
             found = [t for t in await context.topics.find(names) if t.partitions[0].vcid == vcid]
             self._topics[topic_id] = found[0] if found else None
         if (topic := self._topics[topic_id]) is None:
-            raise Refused(Error.UNKNOWN_TOPIC_ID, "no topic has this id")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_ID, "no topic has this id")
         return topic
 
-    def _refuse(self, key: Key, topic: str, refused: Refused) -> None:
+    def _refuse(self, key: Key, topic: str, refused: KafkaRefusal) -> None:
         error = fetch_error_of(refused)
         self._context.warn(topic, error, refused.message)
         self._answers[key] = api.FetchedSharePartition(

@@ -14,7 +14,7 @@ from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
 from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase
-from woodpecker.kafka.ports import Queues, Refused, is_name
+from woodpecker.kafka.ports import KafkaRefusal, Queues, is_name
 from woodpecker.kafka.share_coordinator import RunningShareGroup
 from woodpecker.kafka.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
 from woodpecker.kafka.topic_ids import topic_id
@@ -52,7 +52,7 @@ _PASSING = (
 
 
 async def queues_for(context: RequestContext, name: str) -> Queues:
-    """Return the port for share groups if the client may use this one. Raises: Refused."""
+    """Return the port for share groups if the client may use this one. Raises: KafkaRefusal."""
     if context.queues is None or await context.feature_level() < QUEUES:
         raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
@@ -63,7 +63,7 @@ async def queues_for(context: RequestContext, name: str) -> Queues:
 
 
 async def find(context: RequestContext, name: str) -> RunningShareGroup:
-    """Return the group, which may not be created yet, if it is coordinated here. Raises: Refused."""
+    """Return the group, which may not be created yet, if it is coordinated here. Raises: KafkaRefusal."""
     queues = await queues_for(context, name)
     log = context.groups.log_of(name)
     context.share_states.expire(context.runtime.monotonic_ms())
@@ -71,7 +71,7 @@ async def find(context: RequestContext, name: str) -> RunningShareGroup:
 
 
 async def proven(context: RequestContext, name: str, access: GroupAccess) -> RunningShareGroup:
-    """Return the group after a proof of ownership. Raises: Refused."""
+    """Return the group after a proof of ownership. Raises: KafkaRefusal."""
     await queues_for(context, name)
     await access.load()
     await context.groups.log_of(name).prove()
@@ -79,7 +79,7 @@ async def proven(context: RequestContext, name: str, access: GroupAccess) -> Run
 
 
 async def create(context: RequestContext, group: RunningShareGroup, *, has_topics: bool) -> None:
-    """Create the group unless it exists. Raises: Refused: also if it is a consumer group [C94]."""
+    """Create the group unless it exists. Raises: KafkaRefusal: also if it is a consumer group [C94]."""
     if group.stored.is_created:
         return
     await group.log.allow_shares()
@@ -116,7 +116,7 @@ async def heartbeat(
             f"share group {request.group_id[:300]!r}", rejected.reason, rejected.message
         )
         return ShareHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = group_error_of(refused)
         return ShareHeartbeatResponse(error_code=error, error_message=refused.message)
 
@@ -124,7 +124,7 @@ async def heartbeat(
 async def _heartbeat(
     context: RequestContext, request: ShareHeartbeatRequest
 ) -> ShareHeartbeatResponse:
-    """Raises: Refused."""
+    """Raises: KafkaRefusal."""
     group = await find(context, request.group_id)
     if problem := _problem(request):
         raise Rejected(Error.INVALID_REQUEST, problem)
@@ -173,14 +173,14 @@ def _problem(request: ShareHeartbeatRequest) -> str:
 
 
 async def _check_newcomer(context: RequestContext, group: RunningShareGroup) -> None:
-    """Keep a client out of a running group that is hidden from it. Raises: Refused."""
+    """Keep a client out of a running group that is hidden from it. Raises: KafkaRefusal."""
     access = GroupAccess(context)
     if group.state.members and not access.is_unlimited:
         await access.load()
         if access.is_hidden(*group.as_consumers()):
             text = "its members read only topics that this user may not read: use another group.id"
             note(context, "use group", group.name, refused=text)
-            raise Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
+            raise KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, text)
 
 
 async def _updated(
@@ -189,7 +189,7 @@ async def _updated(
     """Return the member with its subscription and the topics that it should read now."""
     named, session = request.subscribed_topic_names, context.session
     if known is None and named is None:
-        raise Refused(Error.UNKNOWN_MEMBER_ID, "the coordinator does not know this member")
+        raise KafkaRefusal(Error.UNKNOWN_MEMBER_ID, "the coordinator does not know this member")
     member = known or GroupMember(
         id=request.member_id, client=session.client, host=session.host, rack=request.rack_id or ""
     )
@@ -201,7 +201,7 @@ async def _updated(
             found[:] = await context.topic_matcher.match(
                 names, "", all_topics(context), context.runtime, is_new=is_new
             )
-    except (Refused, TimeoutError):
+    except (KafkaRefusal, TimeoutError):
         # A member that has its topics goes on while the store is unreachable.
         if is_new:
             raise
@@ -224,10 +224,10 @@ def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMembe
 
 
 async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:
-    """Return whether all the member's partitions have their queue. Raises: Refused."""
+    """Return whether all the member's partitions have their queue. Raises: KafkaRefusal."""
     try:
         return await group.open_queues(member.topics, WAIT_MS)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         if refused.reason in _PASSING:
             return False
         if refused.reason is Error.NOT_LEADER_OR_FOLLOWER:
@@ -245,22 +245,22 @@ async def describe(context: RequestContext, request: ShareDescribeRequest) -> Sh
     for name in request.group_ids:
         try:
             groups.append(await _described(context, name, access))
-        except Refused as refused:
+        except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
             groups.append(DescribedShareGroup(group_id=name, error_code=error, error_message=text))
     return ShareDescribeResponse(groups=groups)
 
 
 def check_exists(group: RunningShareGroup, access: GroupAccess) -> None:
-    """Raise Refused (GROUP_ID_NOT_FOUND) if the group is missing or hidden from the client."""
+    """Raise KafkaRefusal (GROUP_ID_NOT_FOUND) if the group is missing or hidden from the client."""
     if not group.stored.is_created or access.is_hidden(*group.as_consumers()):
-        raise Refused(Error.GROUP_ID_NOT_FOUND, f"there is no share group {group.name!r}")
+        raise KafkaRefusal(Error.GROUP_ID_NOT_FOUND, f"there is no share group {group.name!r}")
 
 
 async def _described(
     context: RequestContext, name: str, access: GroupAccess
 ) -> DescribedShareGroup:
-    """Raises: Refused."""
+    """Raises: KafkaRefusal."""
     group = await proven(context, name, access)
     check_exists(group, access)
     members = group.state.members

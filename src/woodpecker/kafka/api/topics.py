@@ -12,7 +12,7 @@ from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import check, refusal
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import NAME_RULE, Refused, Topic, is_name
+from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
 from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
@@ -82,7 +82,7 @@ def _broker(broker: BrokerAddress) -> Broker:
 async def _all(context: RequestContext) -> Sequence[Topic]:
     try:
         return await context.topics.list()
-    except Refused as error:
+    except KafkaRefusal as error:
         # This request has no error code, and clients would believe an empty list.
         raise HangUp(f"the topics cannot be listed now: {error.message}") from error
 
@@ -92,7 +92,7 @@ async def _named(
 ) -> list[MetadataTopicResponse]:
     try:
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
-    except Refused as error:
+    except KafkaRefusal as error:
         return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
     shown = {name: _shown(context, topic, numbers) for name, topic in found.items()}
     missing = [name for name in names if name not in found]
@@ -120,7 +120,7 @@ async def _identified(
     try:
         names = await context.topic_names.of_claimed(vcids, all_topics(context))
         found = await context.topics.find(names)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = refused.reason
     shown = {one.topic_id: one for one in (_shown(context, topic, numbers) for topic in found)}
     no_name = None if context.session.version >= NULL_NAME_VERSION else ""
@@ -136,7 +136,7 @@ async def _made(
     """Create a topic automatically. Another client may have created it first."""
     try:
         return _shown(context, await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
-    except Refused as error:
+    except KafkaRefusal as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
         # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
         code = Error.LEADER_NOT_AVAILABLE if is_there else error.reason
@@ -175,7 +175,9 @@ async def create_topics(
 
     async def create(topic: NewTopic) -> NewTopicResponse:
         if named[topic.name] > 1:
-            refused: Refused | None = Refused(Error.INVALID_REQUEST, f"{topic.name} is named twice")
+            refused: KafkaRefusal | None = KafkaRefusal(
+                Error.INVALID_REQUEST, f"{topic.name} is named twice"
+            )
         else:
             refused = await _refusal(_create(context, topic, dry_run))
         if refused is None:
@@ -183,7 +185,7 @@ async def create_topics(
         if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
             # The answer is the same whether or not a hidden topic has this name.
             text = f"this user may not create {topic.name!r}: that needs the manage permission"
-            refused = Refused(Error.TOPIC_AUTHORIZATION_FAILED, text)
+            refused = KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, text)
         context.warn(topic.name, refused.reason, refused.message)
         return NewTopicResponse(
             name=topic.name, error_code=refused.reason, error_message=refused.message
@@ -206,14 +208,14 @@ def _partitions_of(topic: NewTopic) -> int:
 
 async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | None) -> None:
     if not is_name(topic.name):
-        raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
+        raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = _partitions_of(topic)
     if count < 1:
-        raise Refused(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
+        raise KafkaRefusal(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
     topic_settings.check(settings)
     # Scripts look for this exact text.
-    there = Refused(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
+    there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if dry_run is not None:
         check(context, Right.MANAGE, topic.name)
         if await context.topics.find([topic.name]):
@@ -222,7 +224,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
         return
     try:
         made = await context.topics.create(topic.name, count, settings)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         is_taken = refused.reason is Error.TOPIC_ALREADY_EXISTS
         is_topic = is_taken and await context.topics.find([topic.name])
         # If no such topic exists, it is the name of a partition's channel that is taken.
@@ -256,14 +258,14 @@ async def _delete(context: RequestContext, name: str) -> None:
 
 
 async def managed_topic(context: RequestContext, name: str) -> Topic:
-    """Return a topic that the client wants to change. Raises: Refused.
+    """Return a topic that the client wants to change. Raises: KafkaRefusal.
 
     The permission is checked first, so that an attempt on a hidden topic is audited as well.
     """
     check(context, Right.MANAGE, name)
     found = await context.topics.find([name])
     if not found:
-        raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no channel {name!r}")
+        raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no channel {name!r}")
     return found[0]
 
 
@@ -292,16 +294,16 @@ async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | No
     count = len((await managed_topic(context, topic.name)).partitions)
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; the number can only be increased"
-        raise Refused(Error.INVALID_PARTITIONS, text)
+        raise KafkaRefusal(Error.INVALID_PARTITIONS, text)
     if dry_run is not None:
         await dry_run.admit(topic.name, topic.count)
     else:
         await context.topics.grow(topic.name, topic.count)
 
 
-async def _refusal(act: Awaitable[object]) -> Refused | None:
+async def _refusal(act: Awaitable[object]) -> KafkaRefusal | None:
     try:
         await act
-    except Refused as refused:
+    except KafkaRefusal as refused:
         return refused
     return None

@@ -12,7 +12,7 @@ from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import ProducerState, Refused, Transactions
+from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access import Right, possible_topic
@@ -33,7 +33,7 @@ def _state_of(row: TransactionalId) -> str:
 
 def _back_end(context: RequestContext) -> Transactions:
     if context.transactions is None:
-        raise Refused(Error.UNSUPPORTED_VERSION, "this broker runs no transactions")
+        raise KafkaRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no transactions")
     return context.transactions
 
 
@@ -43,7 +43,7 @@ async def list_transactions(
     """List the transactional ids that this member coordinates and that pass the filters."""
     try:
         rows = await _back_end(context).rows()
-    except Refused as refused:
+    except KafkaRefusal as refused:
         # Clients repeat this request only after this error, and not after NOT_COORDINATOR.
         error = group_error_of(refused)
         is_passing = error in (Error.NOT_COORDINATOR, Error.COORDINATOR_NOT_AVAILABLE)
@@ -69,12 +69,12 @@ async def describe_transactions(
     context: RequestContext, request: wire.DescribeTransactionsRequest
 ) -> wire.DescribeTransactionsResponse:
     """Describe each transactional id and its newest transaction."""
-    found: dict[str, TransactionalId | Refused | None] = {}
+    found: dict[str, TransactionalId | KafkaRefusal | None] = {}
     allowed = []
     for name in dict.fromkeys(request.transactional_ids):
         try:
             await transactions_for(context, name)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             found[name] = refused
         else:
             allowed.append(name)
@@ -86,7 +86,7 @@ async def describe_transactions(
 
 
 def _described(
-    context: RequestContext, name: str, row: TransactionalId | Refused | None
+    context: RequestContext, name: str, row: TransactionalId | KafkaRefusal | None
 ) -> wire.DescribedTransaction:
     if not isinstance(row, TransactionalId):
         error = Error.TRANSACTIONAL_ID_NOT_FOUND if row is None else group_error_of(row)
@@ -121,7 +121,7 @@ async def describe_producers(
     context: RequestContext, request: wire.DescribeProducersRequest
 ) -> wire.DescribeProducersResponse:
     """Describe the idempotent and transactional producers of each partition."""
-    found: dict[tuple[str, int], Sequence[ProducerState] | Refused] = {}
+    found: dict[tuple[str, int], Sequence[ProducerState] | KafkaRefusal] = {}
     # A partition that is named twice is described once, so the response stays bounded.
     asked: dict[str, dict[int, None]] = {}
     for topic in request.topics:
@@ -132,7 +132,7 @@ async def describe_producers(
         try:
             check(context, Right.READ, name)
             _back_end(context)
-        except Refused as refused:
+        except KafkaRefusal as refused:
             found |= dict.fromkeys(keys, refused)
         else:
             allowed += keys
@@ -148,10 +148,10 @@ async def describe_producers(
 
 
 def _producers(
-    found: Mapping[tuple[str, int], Sequence[ProducerState] | Refused], topic: str, index: int
+    found: Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal], topic: str, index: int
 ) -> wire.ProducersPartitionResponse:
     states = found[topic, index]
-    if isinstance(states, Refused):
+    if isinstance(states, KafkaRefusal):
         return wire.ProducersPartitionResponse(
             partition_index=index, error_code=states.reason, error_message=states.message
         )
@@ -197,15 +197,15 @@ async def _abort(context: RequestContext, marker: wire.TxnMarker, topic: str, in
         if found := refusal(context, Right.WRITE, transactional_id):
             note(context, "abort transaction", transactional_id, refused=found.message)
             text = "aborting needs the permission to write to the transactional id"
-            raise Refused(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
+            raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
 
     try:
         check(context, Right.WRITE, topic)
         if marker.transaction_result:
-            raise Refused(Error.INVALID_REQUEST, "only its producer can commit a transaction")
+            raise KafkaRefusal(Error.INVALID_REQUEST, "only its producer can commit a transaction")
         producer = marker.producer_id, marker.producer_epoch
         name = await _back_end(context).abort_in(topic, index, producer, guard)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         context.warn(topic, refused.reason, refused.message)
         return refused.reason
     note(context, "abort transaction", name)

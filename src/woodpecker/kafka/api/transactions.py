@@ -11,7 +11,7 @@ from woodpecker.kafka.api.login import check, check_group, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import Refused, Transactions
+from woodpecker.kafka.ports import KafkaRefusal, Transactions
 from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
@@ -41,7 +41,7 @@ _RETRIED = (
 
 
 async def transactions_for(context: RequestContext, transactional_id: str) -> Transactions:
-    """Return the back end, if the client may use this transactional id. Raises: Refused.
+    """Return the back end, if the client may use this transactional id. Raises: KafkaRefusal.
 
     An id needs the permission to write to a topic of the same name, so one grant on a prefix covers
     the topics of an application and the ids that it derives.
@@ -56,17 +56,19 @@ async def transactions_for(context: RequestContext, transactional_id: str) -> Tr
             "see `woodpecker user grant`"
         )
         note(context, "use transactional id", transactional_id, refused=text)
-        raise Refused(denied, text)
+        raise KafkaRefusal(denied, text)
     # This is the only error that every client reports at once instead of trying again.
     if context.transactions is None or await context.feature_level() < KAFKA_TRANSACTIONS:
-        raise Refused(denied, NEEDS_UPGRADE)
+        raise KafkaRefusal(denied, NEEDS_UPGRADE)
     if not 0 < len(transactional_id.encode()) <= ID_MAX_BYTES:
-        raise Refused(Error.INVALID_REQUEST, f"a transactional id has 1 to {ID_MAX_BYTES} bytes")
+        raise KafkaRefusal(
+            Error.INVALID_REQUEST, f"a transactional id has 1 to {ID_MAX_BYTES} bytes"
+        )
     return context.transactions
 
 
 def txn_error_of(
-    context: RequestContext, name: str, refused: Refused, fenced_version: int | None = None
+    context: RequestContext, name: str, refused: KafkaRefusal, fenced_version: int | None = None
 ) -> Error:
     """Return a coordinator's error code for a refusal, and log it unless the client will retry."""
     error = group_error_of(refused)
@@ -89,7 +91,7 @@ def _check_connection(context: RequestContext, who: Holder, group: str = "") -> 
 def _check_group(context: RequestContext, group: str) -> None:
     if not 0 < len(group.encode()) <= GROUP_MAX_BYTES:
         text = f"a group in a transaction needs a name of 1 to {GROUP_MAX_BYTES} bytes"
-        raise Refused(Error.INVALID_GROUP_ID, text)
+        raise KafkaRefusal(Error.INVALID_GROUP_ID, text)
     check_group(context, group)
 
 
@@ -108,12 +110,14 @@ async def init_producer_id(
     try:
         transactions = await transactions_for(context, name)
         if (who.producer < 0) != (who.epoch < 0):
-            raise Refused(Error.INVALID_REQUEST, "give both a producer id and an epoch, or neither")
+            raise KafkaRefusal(
+                Error.INVALID_REQUEST, "give both a producer id and an epoch, or neither"
+            )
         if not 0 < timeout_ms <= TIMEOUT_MAX_MS:
             text = f"transaction.timeout.ms is {timeout_ms}; the allowed range is 1 to {TIMEOUT_MAX_MS}"
-            raise Refused(Error.INVALID_TRANSACTION_TIMEOUT, text)
+            raise KafkaRefusal(Error.INVALID_TRANSACTION_TIMEOUT, text)
         producer, epoch = await transactions.init_producer(who, timeout_ms)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = txn_error_of(context, name, refused, INIT_FENCED_VERSION)
         return InitProducerIdResponse(error_code=error)
     return InitProducerIdResponse(producer_id=producer, producer_epoch=epoch)
@@ -137,7 +141,7 @@ async def add_partitions(
         if keys and not errors:
             participants = [one for one in found if isinstance(one, Participant)]
             await transactions.add(who, participants, partial(_check_connection, context, who))
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = txn_error_of(context, name, refused, FENCED_VERSION)
     results = [
         wire.AddedTopicResult(
@@ -162,7 +166,7 @@ async def _locate(
     try:
         check(context, Right.WRITE, key[0])
         return await transactions.locate(*key)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         if refused.reason is Error.INVALID_TOPIC_EXCEPTION:
             return Error.UNKNOWN_TOPIC_OR_PARTITION
         is_denied = refused.reason is Error.TOPIC_AUTHORIZATION_FAILED
@@ -179,7 +183,7 @@ async def add_offsets(
         _check_group(context, request.group_id)
         group = await transactions.locate_group(request.group_id)
         await transactions.add(who, [group], partial(_check_connection, context, who))
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = txn_error_of(context, who.transactional_id, refused, FENCED_VERSION)
         return wire.AddOffsetsToTxnResponse(error_code=error)
     context.session.has_added_offsets = True
@@ -194,7 +198,7 @@ async def end(context: RequestContext, request: wire.EndTxnRequest) -> wire.EndT
         transactions = await transactions_for(context, who.transactional_id)
         guard = partial(_check_connection, context, who)
         await transactions.end(who, guard, is_commit=request.committed)
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = txn_error_of(context, who.transactional_id, refused, FENCED_VERSION)
         return wire.EndTxnResponse(error_code=error)
     return wire.EndTxnResponse()
@@ -212,7 +216,7 @@ async def commit_offsets(
         # This commit needs no member, and an offset in the user's own topic would unhide the group.
         await check_newcomer(context, request.group_id, request.member_id)
         error = await _commit(context, transactions, request, offsets) if offsets else Error.NONE
-    except Refused as refused:
+    except KafkaRefusal as refused:
         error = txn_error_of(context, request.transactional_id, refused)
     return wire.TxnOffsetCommitResponse(topics=topic_errors(request.topics, errors, error))
 
@@ -227,7 +231,7 @@ async def _commit(
     request: wire.TxnOffsetCommitRequest,
     offsets: Mapping[int, Committed],
 ) -> Error:
-    """Write the offsets if the member may commit, and return the error code. Raises: Refused."""
+    """Write the offsets if the member may commit, and return the error code. Raises: KafkaRefusal."""
     who = Holder(request.transactional_id, request.producer_id, request.producer_epoch)
     group, instance = request.group_id, request.group_instance_id or ""
 

@@ -11,8 +11,8 @@ from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import Brokers, RequestContext
-from woodpecker.kafka.coordinator import Coordinator
-from woodpecker.kafka.session import Session
+from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -35,12 +35,12 @@ def start_backend(
     groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
     groups.start()
     parts.push_async_callback(groups.close)
-    coordinator = Coordinator(node.runtime, groups)
+    coordinator = GroupCoordinator(node.runtime, groups)
     coordinator.start()
     parts.push_async_callback(coordinator.close)
     partitions = LedPartitions(node, records)
     return RequestContext(
-        session=Session(listener="", host=""),
+        session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,
         topics=ChannelTopics(env),
         partitions=partitions,

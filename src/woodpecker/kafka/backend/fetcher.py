@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from woodpecker.codec.kafka_markers import commit_marker
 from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.kafka.backend.native import batch_of
-from woodpecker.kafka.backend.views import View
+from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.ports import StoredBatch
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
 from woodpecker.streaming.core.isolation import Visibility
@@ -69,7 +69,7 @@ class Found:
 class BatchFetcher:
     """Finds the record batches of one partition by offset, in the tail buffer or in the log."""
 
-    def __init__(self, leader: PchannelLeader, view: View, epoch_base: int) -> None:
+    def __init__(self, leader: PchannelLeader, view: PartitionView, epoch_base: int) -> None:
         self._leader = leader
         self._view = view
         self._epoch_base = epoch_base

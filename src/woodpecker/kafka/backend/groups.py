@@ -9,7 +9,7 @@ from itertools import count
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import GroupLog, Refused
+from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -77,7 +77,7 @@ class LedGroupLog:
             raise refused(error.refusal) from error
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
-        """Commit offsets by vcid, writing only those that need it. Raises: Refused."""
+        """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
         # Even an unchanged offset must be written if it overrules a pending one [C75].
         is_pending = group in self.leader.sequencer.fold.pending_offsets
         before = None if is_pending else self.groups.get(group)
@@ -91,7 +91,7 @@ class LedGroupLog:
             await self.prove()
 
     async def record(self, group: str, generation: Generation) -> None:
-        """Store a generation of the group. Raises: Refused."""
+        """Store a generation of the group. Raises: KafkaRefusal."""
         await self._check()
         # The changes are relative to the fold, so nothing may be awaited before they are written.
         parts = generation_records(group, self.groups.get(group, Group()).generation, generation)
@@ -100,16 +100,16 @@ class LedGroupLog:
         )
 
     async def record_members(self, records: Sequence[MemberRecord]) -> None:
-        """Store changes to members that use the consumer protocol. Raises: Refused."""
+        """Store changes to members that use the consumer protocol. Raises: KafkaRefusal."""
         await self._allow(CONSUMER_PROTOCOL)
         await self._submit(records)
 
     async def allow_shares(self) -> None:
-        """Return when the log accepts the records of share groups. Raises: Refused."""
+        """Return when the log accepts the records of share groups. Raises: KafkaRefusal."""
         await self._allow(QUEUES)
 
     async def record_shares(self, records: Sequence[ShareRecord]) -> None:
-        """Store changes to share groups, after ``allow_shares``. Raises: Refused."""
+        """Store changes to share groups, after ``allow_shares``. Raises: KafkaRefusal."""
         await self._submit(records)
 
     async def _allow(self, level: int) -> None:
@@ -120,10 +120,10 @@ class LedGroupLog:
         await self._check()
         if not has_level:
             text = f"the log of {self.leader.name} has not reached the store's feature level yet"
-            raise Refused(Error.LEADER_NOT_AVAILABLE, text)
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
-        """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: Refused."""
+        """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: KafkaRefusal."""
         if vcids is None:
             await self._write([Forget(group=group)])
         elif vcids:
@@ -160,13 +160,13 @@ class LedGroupLog:
                 continue
             try:
                 await self.forget(name)
-            except Refused:
+            except KafkaRefusal:
                 return  # the next round tries again
 
     # --- internals ---
 
     async def _write(self, bodies: Sequence[Commit | Rebalance | Forget]) -> None:
-        """Write the records in one step and return when they are durable. Raises: Refused."""
+        """Write the records in one step and return when they are durable. Raises: KafkaRefusal."""
         await self._check()
         await self._submit(bodies)
 
@@ -181,10 +181,10 @@ class LedGroupLog:
                 leader.sequencer.write_control(body, answer=done.set_result)
                 answers.append(done)
         except InvalidRequest as error:
-            raise Refused(Error.INVALID_REQUEST, str(error)) from error
+            raise KafkaRefusal(Error.INVALID_REQUEST, str(error)) from error
         except WoodpeckerError as error:
             if isinstance(error, NotWritten) and leader.sequencer.ended is None:
-                raise Refused(Error.LEADER_NOT_AVAILABLE, str(error)) from error  # no room
+                raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, str(error)) from error  # no room
             raise refused(refusal_of(error)) from error
         # A client that disconnects cancels this wait, but the sequencer still sets the results.
         for refusal in [await asyncio.shield(done) for done in answers]:
@@ -192,7 +192,7 @@ class LedGroupLog:
                 raise refused(refusal)
 
     async def _check(self) -> None:
-        """Raise Refused (NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE) if no write is possible."""
+        """Raise KafkaRefusal (NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE) if no write is possible."""
         leader = self.leader
         if leader.refusal is None and leader.sequencer.fold.counted_from < 0:
             try:
@@ -203,9 +203,9 @@ class LedGroupLog:
             raise refused(leader.refusal)
         if leader.sequencer.fold.counted_from < 0:
             text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable consumer groups"
-            raise Refused(Error.LEADER_NOT_AVAILABLE, text)
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
         if leader.pressure.control_room_bytes <= 0:
-            raise Refused(
+            raise KafkaRefusal(
                 Error.LEADER_NOT_AVAILABLE,
                 f"the log of {leader.name} is not accepting writes at the moment",
             )
@@ -255,17 +255,17 @@ class LedGroups:
         await cancel_and_wait(*self._tasks.values())
 
     async def coordinator(self, group: str) -> str:
-        """Return the name of the group's coordinator. Raises: Refused: LEADER_NOT_AVAILABLE."""
+        """Return the name of the group's coordinator. Raises: KafkaRefusal: LEADER_NOT_AVAILABLE."""
         owner = self._owner_of(await self.pchannel_of(group))
         if owner is None:
-            raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
         return owner.node
 
     async def committed(self, group: str) -> Mapping[int, Committed]:
         """Ask the group's coordinator, on whichever node, for the committed offsets by vcid.
 
         Raises:
-            Refused: LEADER_NOT_AVAILABLE.
+            KafkaRefusal: LEADER_NOT_AVAILABLE.
         """
         return _by_vcid(await self._fetch(group))
 
@@ -275,13 +275,13 @@ class LedGroups:
         return {**_by_vcid(found), **dict.fromkeys(found.pending)}
 
     async def pchannel_of(self, group: str) -> str:
-        """Return the pchannel that holds the group. Raises: Refused: LEADER_NOT_AVAILABLE."""
+        """Return the pchannel that holds the group. Raises: KafkaRefusal: LEADER_NOT_AVAILABLE."""
         try:
             homes = self._homes or await self._find_homes()
         except WoodpeckerError as error:
             raise refused_by(error) from error
         if not homes:
-            raise Refused(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
         return _pchannel(group, homes)
 
     async def _fetch(self, group: str) -> CommittedOffsets:
@@ -292,12 +292,12 @@ class LedGroups:
             raise refused_by(error) from error
 
     def log_of(self, group: str) -> LedGroupLog:
-        """Return the group's log if it is led here. Raises: Refused: NOT_LEADER_OR_FOLLOWER."""
+        """Return the group's log if it is led here. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER."""
         self._look()
         led = self._led.get(_pchannel(group, self._homes)) if self._homes else None
         if led is None or led.leader.refusal is not None:
             text = f"this member is not the coordinator of group {group!r}"
-            raise Refused(Error.NOT_LEADER_OR_FOLLOWER, text)
+            raise KafkaRefusal(Error.NOT_LEADER_OR_FOLLOWER, text)
         return led
 
     def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:

@@ -13,7 +13,7 @@ from woodpecker.kafka.backend.backfill import count_older
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import records, refusals
@@ -74,7 +74,7 @@ class LedPartitions:
         return sum(led.leader.borrowed_bytes for led in self._led.values())
 
     async def open(self, topic: str, index: int) -> LedPartition:
-        """Return the partition if this node leads it. Raises: Refused."""
+        """Return the partition if this node leads it. Raises: KafkaRefusal."""
         known = self._known.get((topic, index))
         if known is not None:
             found = self._find(known)
@@ -117,7 +117,7 @@ class LedPartitions:
 
         async def attempt(index: int) -> None:
             # The request for that partition will meet the error again, and report it.
-            with suppress(Refused, WoodpeckerError):
+            with suppress(KafkaRefusal, WoodpeckerError):
                 await self._look_up(topic, index)
 
         led = self._led.get(pchannel)
@@ -139,7 +139,7 @@ class LedPartitions:
     async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
         """Give a partition the settings of its topic.
 
-        Raises: Refused: UNKNOWN_TOPIC_OR_PARTITION. Unavailable.
+        Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION. Unavailable.
         """
         fold = led.leader.sequencer.fold
         # Counting first means that a change during the read leads to another read.
@@ -170,20 +170,20 @@ class LedPartitions:
         """Load the partition's channel record from the store, bypassing all caches.
 
         Raises:
-            Refused: UNKNOWN_TOPIC_OR_PARTITION or INVALID_TOPIC_EXCEPTION.
+            KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION or INVALID_TOPIC_EXCEPTION.
         """
         name = records.partition_name(topic, index)
         try:
             key = VCHANNELS.key(name)
         except InvalidRequest as error:
-            raise Refused(Error.INVALID_TOPIC_EXCEPTION, str(error)) from error
+            raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, str(error)) from error
         record = (await self._records.load(key)).record
         # An unrelated channel may be named like a partition. It must not be served, because
         # permissions were checked for the topic.
         is_other = record is not None and index != 0 and record.topic != topic
         if record is None or record.state is not records.Life.ACTIVE or is_other:
             text = f"there is no partition {index} of topic {topic!r}"
-            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
         return record
 
     async def _open_partition(self, known: _Known) -> LedPartition:

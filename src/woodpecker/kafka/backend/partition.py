@@ -14,15 +14,15 @@ from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.offset_locator import OffsetLocator
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.backend.views import View
+from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import (
     BatchRules,
     Connection,
     Fetched,
+    KafkaRefusal,
     NewBatch,
     Outcome,
-    Refused,
     StoredBatch,
     TimedOffset,
 )
@@ -63,7 +63,7 @@ class LedPartition:
         self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
         self._leader = leader
-        self._view = View(leader, vcid)
+        self._view = PartitionView(leader, vcid)
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
         self._archived = ArchiveFetcher(leader, vcid, epoch_base)
@@ -116,7 +116,7 @@ class LedPartition:
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
         *, committed: bool = False,
     ) -> Fetched:  # fmt: skip
-        """Return batches, starting with the first at or after ``offset``. Raises: Refused."""
+        """Return batches, starting with the first at or after ``offset``. Raises: KafkaRefusal."""
         return await self._as_leader(
             lambda: self._fetch(offset, max_bytes, wait_ms, pace, committed=committed)
         )
@@ -130,7 +130,7 @@ class LedPartition:
             await self._prove()
             if not start <= offset <= self._view.end:
                 text = f"offset {offset} is not in {start} to {self._view.end}"
-                raise Refused(Error.OFFSET_OUT_OF_RANGE, text)
+                raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, text)
         found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
         if committed:
             found.end = self._stable(start)
@@ -173,13 +173,13 @@ class LedPartition:
         self._view.remember(found.next, place)
 
     async def start_offset(self) -> int:
-        """Return the first retained offset. Raises: Refused."""
+        """Return the first retained offset. Raises: KafkaRefusal."""
         return await self._as_leader(self._locator.start)
 
     async def end_offset(self, *, committed: bool = False) -> int:
         """Return the high watermark or the last stable offset, after a proof of ownership [C30].
 
-        Raises: Refused.
+        Raises: KafkaRefusal.
         """
         self._check()
         end = self._view.end
@@ -189,17 +189,17 @@ class LedPartition:
         return end
 
     async def find_time(self, time_ms: int, *, committed: bool = False) -> TimedOffset | None:
-        """Return the first record with that create time or a later one. Raises: Refused."""
+        """Return the first record with that create time or a later one. Raises: KafkaRefusal."""
         return await self._as_leader(lambda: self._find_time(time_ms, committed=committed))
 
     async def delete_records(self, before: int) -> int:
-        """Hide the records below ``before`` and return the new log start. Raises: Refused."""
+        """Hide the records below ``before`` and return the new log start. Raises: KafkaRefusal."""
         return await self._as_leader(lambda: self._delete_records(before))
 
     # --- internals ---
 
     async def _as_leader(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run ``work`` if this node still leads, and translate its errors into Refused.
+        """Run ``work`` if this node still leads, and translate its errors into KafkaRefusal.
 
         If the log is trimmed under it, it is run again, because the archive may have it all [C57].
         """
@@ -253,7 +253,9 @@ class LedPartition:
         await self._leader.prove()
         before = end if before == -1 else before
         if not 0 <= before <= end:
-            raise Refused(Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}")
+            raise KafkaRefusal(
+                Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}"
+            )
         if before <= await self._locator.start():
             return await self._locator.start()
         seq = await self._locator.seq_of(before)
@@ -266,7 +268,7 @@ class LedPartition:
             raise refused(self._leader.refusal)
 
     async def _prove(self) -> None:
-        """Prove ownership. Raises: Refused: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
+        """Prove ownership. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE."""
         try:
             await self._leader.prove()
         except refusals.Refused as error:

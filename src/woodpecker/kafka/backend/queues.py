@@ -12,7 +12,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
-from woodpecker.kafka.ports import QueueProgress, Refused
+from woodpecker.kafka.ports import KafkaRefusal, QueueProgress
 from woodpecker.kafka.share_settings import (
     DELIVERY_LIMIT,
     EARLIEST,
@@ -122,7 +122,7 @@ class ShareQueues:
         """Become a worker of the group's queue in a partition that this member leads."""
         partition = await self._partitions.open(topic, index)
         if partition.vcid != vcid:
-            raise Refused(Error.UNKNOWN_TOPIC_ID, f"topic {topic!r} was deleted")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_ID, f"topic {topic!r} was deleted")
         try:
             leader = self._partitions.leader_of(topic, index)
             queue = await leader.queues.open(vcid, group)
@@ -152,10 +152,10 @@ class ShareQueues:
         work: Callable[[Channel, int], Awaitable[None]],
         indexes: Container[int] | None = None,
     ) -> None:
-        """Do the work in the partitions that have these indexes, or in all. Raises: Refused."""
+        """Do the work in the partitions that have these indexes, or in all. Raises: KafkaRefusal."""
         channels = await self._topics.channels(topic)
         if not channels or channels[0].vcid != vcid:
-            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"topic {topic!r} was deleted")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"topic {topic!r} was deleted")
         chosen = [index for index in range(len(channels)) if indexes is None or index in indexes]
         await in_waves(lambda index: work(channels[index], index), chosen, PARTITIONS_AT_ONCE)
 

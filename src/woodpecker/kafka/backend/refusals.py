@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.core.quotas import QUOTA
@@ -45,15 +45,15 @@ RETRIABLE = frozenset(
 )
 
 
-def refused(refusal: Refusal) -> Refused:
+def refused(refusal: Refusal) -> KafkaRefusal:
     """Return the refusal with Kafka's error code."""
     if refusal.kind is ErrorCode.INVALID:
-        return Refused(_INVALID.get(refusal.reason, Error.INVALID_REQUEST), refusal.message)
+        return KafkaRefusal(_INVALID.get(refusal.reason, Error.INVALID_REQUEST), refusal.message)
     if refusal.kind is ErrorCode.LATER and refusal.reason in _LATER:
-        return Refused(_LATER[refusal.reason], refusal.message)
-    return Refused(_REASONS.get(refusal.kind, Error.LEADER_NOT_AVAILABLE), refusal.message)
+        return KafkaRefusal(_LATER[refusal.reason], refusal.message)
+    return KafkaRefusal(_REASONS.get(refusal.kind, Error.LEADER_NOT_AVAILABLE), refusal.message)
 
 
-def refused_by(error: WoodpeckerError) -> Refused:
+def refused_by(error: WoodpeckerError) -> KafkaRefusal:
     """Return the error of a lower layer as a refusal with Kafka's error code."""
     return refused(refusal_from(error))

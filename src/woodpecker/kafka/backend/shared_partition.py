@@ -9,7 +9,7 @@ from itertools import chain
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.refusals import refused
-from woodpecker.kafka.ports import Refused, Taken
+from woodpecker.kafka.ports import KafkaRefusal, Taken
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
@@ -38,7 +38,7 @@ class QueueWorker:
 
     def __init__(self, leader: PchannelLeader, queue: Queue, topic: str, epoch_base: int) -> None:
         self.topic = topic
-        self.ended: Refused | None = None
+        self.ended: KafkaRefusal | None = None
         self._leader = leader
         self._queue = queue
         self._epoch_base = epoch_base
@@ -101,22 +101,22 @@ class QueueWorker:
 
     def settle(
         self, dispositions: Mapping[Disposition, Sequence[Range]]
-    ) -> asyncio.Future[Refused | None]:
-        """Apply all acknowledgements or none, and return their outcome. Raises: Refused."""
+    ) -> asyncio.Future[KafkaRefusal | None]:
+        """Apply all acknowledgements or none, and return their outcome. Raises: KafkaRefusal."""
         if self.ended is not None:
             raise self.ended
         if not self._worker.holds(merged(chain.from_iterable(dispositions.values()))):
             text = (
                 "some of these messages are not locked for this member, or their locks have expired"
             )
-            raise Refused(Error.INVALID_RECORD_STATE, text)
+            raise KafkaRefusal(Error.INVALID_RECORD_STATE, text)
         try:
             for disposition, ranges in dispositions.items():
                 reason = REJECTED if disposition is Disposition.REJECT else RELEASED
                 self._worker.settle(disposition, ranges, reason=reason)
         except refusals.Refused as error:
             raise refused(error.refusal) from error
-        outcome: asyncio.Future[Refused | None] = asyncio.get_running_loop().create_future()
+        outcome: asyncio.Future[KafkaRefusal | None] = asyncio.get_running_loop().create_future()
 
         def answer(refusal: refusals.Refusal | None) -> None:
             if not outcome.done():
@@ -127,7 +127,9 @@ class QueueWorker:
 
     def close(self) -> None:
         """Return all messages that the client holds."""
-        self.ended = self.ended or Refused(Error.SHARE_SESSION_NOT_FOUND, "the session has ended")
+        self.ended = self.ended or KafkaRefusal(
+            Error.SHARE_SESSION_NOT_FOUND, "the session has ended"
+        )
         self._handouts.clear()
         self._worker.detach()
 

@@ -14,7 +14,7 @@ from woodpecker.errors import (
     Overloaded,
     WoodpeckerError,
 )
-from woodpecker.kafka.ports import NAME_RULE, PartitionInfo, Refused, Topic, is_name
+from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, PartitionInfo, Topic, is_name
 from woodpecker.kafka.topic_settings import OWN_LOG, attributes_of
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
@@ -72,7 +72,7 @@ class ChannelTopics:
         self._described_map = env.routing.map
 
     async def list(self) -> Sequence[Topic]:
-        """Return all topics whose names are valid in Kafka, ordered by name. Raises: Refused."""
+        """Return all topics whose names are valid in Kafka, ordered by name. Raises: KafkaRefusal."""
         found = await self._listed(ListChannels(parts=True))
         named = {channel.name: channel for channel in found}
         topics = []
@@ -85,7 +85,7 @@ class ChannelTopics:
         return topics
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
-        """Return the named topics that exist. Raises: Refused."""
+        """Return the named topics that exist. Raises: KafkaRefusal."""
         wanted = [name for name in names if is_name(name)]
         if not wanted:
             return ()
@@ -96,20 +96,20 @@ class ChannelTopics:
         return [self._topic(head, await self._parts_of(head)) for head in heads]
 
     async def channels(self, name: str) -> Sequence[Channel]:
-        """Return the channels of a topic's partitions, or none if it is missing. Raises: Refused."""
+        """Return the channels of a topic's partitions, or none if it is missing. Raises: KafkaRefusal."""
         found = await self._ask(Locate(names=[name]), "find topics")
         heads = [channel for channel in found.channels if not channel.topic]
         return [heads[0], *await self._parts_of(heads[0])] if heads else []
 
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
-        """Return the number of partitions of every channel under a prefix. Raises: Refused."""
+        """Return the number of partitions of every channel under a prefix. Raises: KafkaRefusal."""
         found = await self._listed(ListChannels(prefix=prefix))
         return {channel.name: channel.partitions for channel in found}
 
     async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
-        """Create a topic and wait until all its partitions are served. Raises: Refused."""
+        """Create a topic and wait until all its partitions are served. Raises: KafkaRefusal."""
         if not is_name(name):
-            raise Refused(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
+            raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
         attributes, age_s = repaired(
             attributes_of(settings), _age_s(settings.get(RETENTION)) or None
         )
@@ -126,17 +126,17 @@ class ChannelTopics:
         return await self._served(made)
 
     async def delete(self, name: str) -> None:
-        """Delete a topic with all its partitions. Raises: Refused."""
+        """Delete a topic with all its partitions. Raises: KafkaRefusal."""
         request = DeleteChannel(name=name, request=self._env.runtime.token())
         await self._ask(request, f"delete topic {name!r}", changes=True)
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        """Raise the number of a topic's partitions to ``partitions``. Raises: Refused."""
+        """Raise the number of a topic's partitions to ``partitions``. Raises: KafkaRefusal."""
         request = ChangeChannel(name=name, partitions=partitions)
         return await self._served(await self._ask(request, f"add partitions to {name!r}"))
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        """Change settings of a topic. None restores the default. Raises: Refused."""
+        """Change settings of a topic. None restores the default. Raises: KafkaRefusal."""
         given = {key: value for key, value in settings.items() if value is not None}
         request = ChangeChannel(
             name=name,
@@ -180,7 +180,9 @@ class ChannelTopics:
             found = await self._ask(Locate(names=names), f"find partitions of {head.name!r}")
             named = {channel.name: channel for channel in found.channels}
             if len(named) < len(names):
-                raise Refused(Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted")
+                raise KafkaRefusal(
+                    Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted"
+                )
             if len(self._parts) >= MOST_REMEMBERED:
                 self._parts.clear()
             known = self._parts[head.vcid] = [named[name] for name in names]
@@ -212,7 +214,7 @@ class ChannelTopics:
         )
 
     async def _served(self, head: Channel) -> Topic:
-        """Wait until every partition has a leader. Raises: Refused: LEADER_NOT_AVAILABLE."""
+        """Wait until every partition has a leader. Raises: KafkaRefusal: LEADER_NOT_AVAILABLE."""
         parts, runtime = await self._parts_of(head), self._env.runtime
         until_ms = runtime.monotonic_ms() + self._env.timeout_ms
         while True:
@@ -221,7 +223,7 @@ class ChannelTopics:
                 return topic
             if runtime.monotonic_ms() >= until_ms:
                 text = f"topic {head.name!r} exists, but not all of its partitions are served yet"
-                raise Refused(Error.LEADER_NOT_AVAILABLE, text)
+                raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
             await runtime.sleep_ms(LOOK_MS)
 
 
@@ -230,12 +232,12 @@ def _of_policy(settings: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _age_s(retention_ms: str | None) -> int:
-    """Convert ``retention.ms`` to seconds, where 0 is forever. Raises: Refused: INVALID_CONFIG."""
+    """Convert ``retention.ms`` to seconds, where 0 is forever. Raises: KafkaRefusal: INVALID_CONFIG."""
     try:
         return 0 if retention_ms is None else age_of(retention_ms) or 0
     except ValueError:
         text = f"{RETENTION}={retention_ms}: milliseconds, or -1 for ever"
-        raise Refused(Error.INVALID_CONFIG, text) from None
+        raise KafkaRefusal(Error.INVALID_CONFIG, text) from None
 
 
 _REASONS: tuple[tuple[type[WoodpeckerError], Error], ...] = (
@@ -247,6 +249,6 @@ _REASONS: tuple[tuple[type[WoodpeckerError], Error], ...] = (
 )
 
 
-def _refused(error: WoodpeckerError) -> Refused:
+def _refused(error: WoodpeckerError) -> KafkaRefusal:
     reasons = (reason for kind, reason in _REASONS if isinstance(error, kind))
-    return Refused(next(reasons, Error.LEADER_NOT_AVAILABLE), str(error))
+    return KafkaRefusal(next(reasons, Error.LEADER_NOT_AVAILABLE), str(error))

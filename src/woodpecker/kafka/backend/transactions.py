@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import MOST_KNOWN, LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import Guard, ProducerState, Refused
+from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.fold import Fold
@@ -81,7 +81,7 @@ class LedTransactions:
         first: dict[Participant, PchannelLeader] = {}
         for topic, index in partitions:
             # The batch gets the same refusal later, and the response reports it then.
-            with suppress(Refused, refusals.Refused):
+            with suppress(KafkaRefusal, refusals.Refused):
                 vcid = (await self._partitions.open(topic, index)).vcid
                 leader = self._partitions.leader_of(topic, index)
                 fold = leader.sequencer.fold
@@ -114,9 +114,9 @@ class LedTransactions:
                 found |= await coordinator.rows()
         return found
 
-    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | Refused | None]:
+    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | KafkaRefusal | None]:
         """Return the row of each id, with one proof of ownership for each log."""
-        found: dict[str, TransactionalId | Refused | None] = {}
+        found: dict[str, TransactionalId | KafkaRefusal | None] = {}
         rows: dict[TxnCoordinator, Mapping[str, TransactionalId]] = {}
         for name in ids:
             try:
@@ -125,21 +125,21 @@ class LedTransactions:
                     if coordinator not in rows:
                         rows[coordinator] = await coordinator.rows()
                 found[name] = rows[coordinator].get(name)
-            except Refused as error:
+            except KafkaRefusal as error:
                 found[name] = error
         return found
 
     async def producers(
         self, partitions: Sequence[tuple[str, int]]
-    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | Refused]:
+    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal]:
         """Return the producers of each partition, with one pass over the sessions of each log."""
-        found: dict[tuple[str, int], Sequence[ProducerState] | Refused] = {}
+        found: dict[tuple[str, int], Sequence[ProducerState] | KafkaRefusal] = {}
         by_leader: dict[PchannelLeader, dict[int, tuple[str, int]]] = {}
         for key in partitions:
             try:
                 leader, vcid = await self._open(*key)
                 by_leader.setdefault(leader, {})[vcid] = key
-            except Refused as error:
+            except KafkaRefusal as error:
                 found[key] = error
         for leader, keys in by_leader.items():
             states = _producers_in(leader.sequencer.fold, keys)
@@ -147,7 +147,7 @@ class LedTransactions:
                 with _translated():
                     await prove(leader)
                 found |= {key: states[vcid] for vcid, key in keys.items()}
-            except Refused as error:
+            except KafkaRefusal as error:
                 found |= dict.fromkeys(keys.values(), error)
         return found
 
@@ -161,7 +161,7 @@ class LedTransactions:
             if txn is None or txn.epoch != producer[1]:
                 await prove(leader)
                 text = "that producer has no open transaction in this partition"
-                raise Refused(Error.INVALID_TXN_STATE, text)
+                raise KafkaRefusal(Error.INVALID_TXN_STATE, text)
             check(txn.transactional_id)
             await participant.abort(leader, self._transactions.peers, vcid, txn)
         return txn.transactional_id

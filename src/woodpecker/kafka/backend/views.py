@@ -17,7 +17,7 @@ RECENT = 64  # how many of the channel's newest batches are remembered
 PLACES = 64  # how many places of lagging consumers are remembered
 
 
-class View:
+class PartitionView:
     """Tracks a channel's high watermark and where its batches lie, during one term.
 
     A view is a ``TailListener`` on the leader's event loop, so it sees each acknowledged batch. It

@@ -27,11 +27,11 @@ from woodpecker.kafka.groups.values import (
     Beat,
     Effect,
     Event,
-    Group,
     Join,
     Joined,
     Leave,
-    Member,
+    LiveGroup,
+    LiveMember,
     Phase,
     Record,
     Reply,
@@ -44,10 +44,10 @@ from woodpecker.kafka.groups.values import (
 )
 from woodpecker.kafka.wire.errors import Error
 
-Step = tuple[Group, tuple[Effect, ...]]
+Step = tuple[LiveGroup, tuple[Effect, ...]]
 
 
-def step(group: Group, event: Event, now_ms: float, *, first_wait_ms: int = 3000) -> Step:
+def step(group: LiveGroup, event: Event, now_ms: float, *, first_wait_ms: int = 3000) -> Step:
     """The next state and what to do. ``first_wait_ms``: how long an empty group waits for more members."""
     rules = _Rules(group, now_ms, first_wait_ms)
     match event:
@@ -64,13 +64,13 @@ def step(group: Group, event: Event, now_ms: float, *, first_wait_ms: int = 3000
     return rules.group, tuple(rules.effects)
 
 
-def _common(members: Iterable[Member]) -> set[str]:
+def _common(members: Iterable[LiveMember]) -> set[str]:
     """Protocols that all support; those of members that are not known do not count."""
     sets = [{name for name, _ in one.protocols} for one in members if one.protocols]
     return set.intersection(*sets) if sets else set()
 
 
-def _limit_error(group: Group, event: Join) -> Error:
+def _limit_error(group: LiveGroup, event: Join) -> Error:
     """A member that passes a limit is refused before it can keep the others from rebalancing."""
     protocol = max((name.encode() for name, _ in event.protocols), key=len)
     names = (event.fresh_id, event.instance, event.client, event.host, event.protocol_type)
@@ -85,7 +85,7 @@ def _limit_error(group: Group, event: Join) -> Error:
 class _Rules:
     """One step: ``group`` and ``effects`` are its result."""
 
-    def __init__(self, group: Group, now_ms: float, first_wait_ms: int) -> None:
+    def __init__(self, group: LiveGroup, now_ms: float, first_wait_ms: int) -> None:
         self.group = group
         self.effects: list[Effect] = []
         self._now_ms = now_ms
@@ -96,7 +96,7 @@ class _Rules:
     def _change(self, **changes: object) -> None:
         self.group = replace(self.group, **changes)  # type: ignore[arg-type]
 
-    def _put(self, member: Member) -> None:
+    def _put(self, member: LiveMember) -> None:
         self._change(members={**self.group.members, member.id: member})
 
     def _drop(self, *ids: str) -> None:
@@ -111,7 +111,7 @@ class _Rules:
         if call is not None:
             self.effects.append(Reply(call, answer))
 
-    def _alive(self, member: Member) -> Member:
+    def _alive(self, member: LiveMember) -> LiveMember:
         return replace(member, dead_ms=self._now_ms + member.session_timeout_ms)
 
     # --- joining ---
@@ -150,7 +150,7 @@ class _Rules:
             return Error.INCONSISTENT_GROUP_PROTOCOL
         return Error.NONE
 
-    def _join_new(self, event: Join, holder: Member | None) -> None:
+    def _join_new(self, event: Join, holder: LiveMember | None) -> None:
         if holder is not None:
             self._return(event, holder)
         elif event.id_first and not event.instance:
@@ -161,7 +161,7 @@ class _Rules:
         else:
             self._add(event, event.fresh_id)
 
-    def _return(self, event: Join, before: Member) -> None:
+    def _return(self, event: Join, before: LiveMember) -> None:
         """A static member is back under a new id. Nobody else notices, unless it wants something else now."""
         group = self.group
         self._fence(before)
@@ -180,12 +180,12 @@ class _Rules:
         # With the old leader's id nobody takes himself for the leader, and divides what is divided.
         self._reply(event.call, self._joined(member, leader=group.leader))
 
-    def _fence(self, member: Member) -> None:
+    def _fence(self, member: LiveMember) -> None:
         """Whoever still waits under the old id of a static member was replaced."""
         self._reply(member.joining, Joined(error=Error.FENCED_INSTANCE_ID, member=member.id))
         self._reply(member.syncing, Synced(error=Error.FENCED_INSTANCE_ID))
 
-    def _wanting(self, event: Join, member: Member) -> Member:
+    def _wanting(self, event: Join, member: LiveMember) -> LiveMember:
         return self._alive(
             replace(
                 member,
@@ -202,10 +202,10 @@ class _Rules:
     def _add(self, event: Join, key: str) -> None:
         if not self.group.members:
             self._change(protocol_type=event.protocol_type)
-        member = self._wanting(event, Member(id=key, instance=event.instance))
+        member = self._wanting(event, LiveMember(id=key, instance=event.instance))
         self._wait_for_others(member, event.call)
 
-    def _join_again(self, event: Join, before: Member) -> None:
+    def _join_again(self, event: Join, before: LiveMember) -> None:
         group = self.group
         is_same = before.protocols == event.protocols
         is_told = group.phase is Phase.SYNCING or (
@@ -220,7 +220,7 @@ class _Rules:
         else:
             self._wait_for_others(member, event.call)
 
-    def _wait_for_others(self, member: Member, call: int) -> None:
+    def _wait_for_others(self, member: LiveMember, call: int) -> None:
         self._put(replace(member, joining=call))
         self._rebalance()
 
@@ -266,7 +266,7 @@ class _Rules:
         number = self.group.generation + 1
         if not joined:
             kind, pending = self.group.protocol_type, self.group.pending
-            self.group = Group(generation=number, protocol_type=kind, pending=pending)
+            self.group = LiveGroup(generation=number, protocol_type=kind, pending=pending)
             self._record()
             return
         ids = [one.id for one in joined]
@@ -285,7 +285,7 @@ class _Rules:
             fresh = one if one.joining is None else self._alive(one)
             self._put(replace(fresh, joining=None, assignment=None))
 
-    def _joined(self, member: Member, leader: str = "") -> Joined:
+    def _joined(self, member: LiveMember, leader: str = "") -> Joined:
         group = self.group
         leader = leader or group.leader
         members = tuple(
@@ -396,7 +396,7 @@ class _Rules:
             self._complete_if_all_joined()
 
 
-def _chosen(members: Iterable[Member]) -> str:
+def _chosen(members: Iterable[LiveMember]) -> str:
     """The protocol that most members like best among those that all support."""
     members = list(members)
     common = _common(members)

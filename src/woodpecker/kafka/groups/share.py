@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from woodpecker.kafka.groups.consumer import JOIN, Consumers
 from woodpecker.kafka.groups.subscriptions import as_classic
-from woodpecker.kafka.groups.values import Group
+from woodpecker.kafka.groups.values import LiveGroup
 from woodpecker.kafka.share_settings import EARLIEST
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic, Partition
 from woodpecker.streaming.core.groups import Committed
@@ -50,7 +50,7 @@ def starts_of(ready: int, partitions: int, start: int) -> dict[int, int]:
 
 def as_consumers(
     members: Mapping[str, GroupMember], vcids: Iterable[int]
-) -> tuple[Group, StoredGroup]:
+) -> tuple[LiveGroup, StoredGroup]:
     """Show a share group as a consumer group, so that the same permissions apply to both."""
     target = {key: one.assigned for key, one in members.items()}
     offsets = tuple((vcid, Committed(offset=0)) for vcid in vcids)

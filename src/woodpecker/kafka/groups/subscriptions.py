@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from woodpecker.kafka.groups.assignors import assignor_of
 from woodpecker.kafka.groups.consumer import Consumers, state_of
-from woodpecker.kafka.groups.values import Group, Member, Phase
+from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase
 from woodpecker.kafka.wire.tables import (
     Blob,
     Int16,
@@ -58,15 +58,15 @@ def by_topic(partitions: Iterable[Partition]) -> dict[int, list[int]]:
     return found
 
 
-def as_classic(group: Consumers) -> Group:
+def as_classic(group: Consumers) -> LiveGroup:
     """Show a group that uses the consumer protocol as a classic one.
 
     That way permissions and administration treat both alike, and older tools can describe it.
     """
     if not group.members:
-        return Group(protocol_type=CONSUMER)
+        return LiveGroup(protocol_type=CONSUMER)
     assignor = assignor_of(group.members.values())
-    return Group(
+    return LiveGroup(
         phase=Phase.STABLE if state_of(group) == Phase.STABLE else Phase.SYNCING,
         generation=group.epoch,
         protocol_type=CONSUMER,
@@ -75,7 +75,7 @@ def as_classic(group: Consumers) -> Group:
     )
 
 
-def _classic_member(member: GroupMember, assignor: str) -> Member:
+def _classic_member(member: GroupMember, assignor: str) -> LiveMember:
     names = {vcid: name for name, vcid, _ in member.topics}
     subscription = _WholeSubscription(topics=sorted({*member.names, *names.values()}))
     assigned = [
@@ -83,7 +83,7 @@ def _classic_member(member: GroupMember, assignor: str) -> Member:
         for vcid, indexes in by_topic(member.assigned).items()
         if vcid in names
     ]
-    return Member(
+    return LiveMember(
         id=member.id,
         instance=member.instance,
         client=member.client,
@@ -93,7 +93,7 @@ def _classic_member(member: GroupMember, assignor: str) -> Member:
     )
 
 
-def topics_of(member: Member) -> frozenset[str] | None:
+def topics_of(member: LiveMember) -> frozenset[str] | None:
     """The topics of a consumer. None: they are unknown, as after a change of coordinator until it joins again."""
     if not member.protocols:
         return None
@@ -123,7 +123,7 @@ def partitions_in(assignment: bytes) -> list[tuple[str, int]]:
     return sorted((one.topic, index) for one in topics for index in one.partitions)
 
 
-def is_subscribed(group: Group, topic: str) -> bool:
+def is_subscribed(group: LiveGroup, topic: str) -> bool:
     """Whether a member of a group of consumers reads the topic, or may do so for all that is known."""
     subscriptions = map(topics_of, group.members.values())
     return any(topics is None or topic in topics for topics in subscriptions)

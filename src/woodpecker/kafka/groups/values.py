@@ -29,7 +29,7 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class LiveMember:
     """One member.
 
     Attributes:
@@ -54,7 +54,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
+class LiveGroup:
     """State of one group. ``deadline_ms``: of JOINING and SYNCING. ``pending``: ids promised, until when."""
 
     phase: Phase = Phase.EMPTY
@@ -62,7 +62,7 @@ class Group:
     protocol_type: str = ""
     protocol: str = ""
     leader: str = NOBODY
-    members: Mapping[str, Member] = field(default_factory=dict)
+    members: Mapping[str, LiveMember] = field(default_factory=dict)
     pending: Mapping[str, float] = field(default_factory=dict)
     deadline_ms: float = 0.0
     is_first: bool = False  # JOINING of a group that was empty: wait a moment for others
@@ -166,7 +166,7 @@ class Record:
 Effect = Reply | Record
 
 
-def next_ms(group: Group) -> float | None:
+def next_ms(group: LiveGroup) -> float | None:
     """When a ``Tick`` may change something; None: never."""
     times = [
         member.dead_ms
@@ -179,14 +179,14 @@ def next_ms(group: Group) -> float | None:
     return min(times, default=None)
 
 
-def restored(generation: durable.Generation | None, now_ms: float) -> Group:
+def restored(generation: durable.Generation | None, now_ms: float) -> LiveGroup:
     """A group as its next coordinator takes it up: members go on, all their timers anew."""
     if generation is None:
-        return Group()
+        return LiveGroup()
     if not generation.members:
-        return Group(generation=generation.number, protocol_type=generation.protocol_type)
+        return LiveGroup(generation=generation.number, protocol_type=generation.protocol_type)
     members = {
-        one.id: Member(
+        one.id: LiveMember(
             id=one.id,
             instance=one.instance,
             client=one.client,
@@ -197,7 +197,7 @@ def restored(generation: durable.Generation | None, now_ms: float) -> Group:
         )
         for one in generation.members
     }
-    return Group(
+    return LiveGroup(
         phase=Phase.STABLE,
         generation=generation.number,
         protocol_type=generation.protocol_type,
@@ -207,7 +207,7 @@ def restored(generation: durable.Generation | None, now_ms: float) -> Group:
     )
 
 
-def to_record(group: Group) -> durable.Generation:
+def to_record(group: LiveGroup) -> durable.Generation:
     """What the next coordinator has to know."""
     members = tuple(
         durable.Member(
@@ -230,7 +230,7 @@ def to_record(group: Group) -> durable.Generation:
 
 
 def may_commit(
-    group: Group, member: str, instance: str, generation: int, *, is_transactional: bool = False
+    group: LiveGroup, member: str, instance: str, generation: int, *, is_transactional: bool = False
 ) -> Error:
     """Return why offsets may not be committed, or NONE.
 
@@ -249,7 +249,7 @@ def may_commit(
     return Error.REBALANCE_IN_PROGRESS if is_refused else Error.NONE
 
 
-def member_error(group: Group, member: str, instance: str) -> Error:
+def member_error(group: LiveGroup, member: str, instance: str) -> Error:
     """Of a member that says who it is."""
     if instance:
         holder = holder_of(group, instance)
@@ -258,5 +258,5 @@ def member_error(group: Group, member: str, instance: str) -> Error:
     return Error.NONE if member in group.members else Error.UNKNOWN_MEMBER_ID
 
 
-def holder_of(group: Group, instance: str) -> Member | None:
+def holder_of(group: LiveGroup, instance: str) -> LiveMember | None:
     return next((one for one in group.members.values() if one.instance == instance), None)

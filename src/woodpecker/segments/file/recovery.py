@@ -22,9 +22,9 @@ from woodpecker.codec.header import MAGIC
 from woodpecker.core.file_rules import (
     UNIT_BYTES,
     Act,
+    FileVerdict,
     Identity,
     Position,
-    Verdict,
     cuts_published,
     judge,
     padded,
@@ -83,11 +83,11 @@ class Scan:
         while True:
             header, block = self._read()
             match judge(self.identity, self.position, header, is_sound=block is not None):
-                case Verdict.NEXT if block is not None:
+                case FileVerdict.NEXT if block is not None:
                     self._add(block)
                 case _ if accept_loss:
                     return
-                case Verdict.DAMAGE:
+                case FileVerdict.DAMAGE:
                     raise self._damage(self.position.offset)
                 case _:
                     self._look_behind()

@@ -13,7 +13,7 @@ from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.storage.base import Buffer, ObjectStore
 
 
-class Link:
+class BucketLink:
     """The way from a log's writer to its bucket. It outlives segments, so a roll forgets nothing."""
 
     def __init__(self, objects: ObjectStore, runtime: Runtime) -> None:

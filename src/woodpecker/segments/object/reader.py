@@ -18,7 +18,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.object.tail import ObjectTail
-from woodpecker.segments.prefetch import Load, closing
+from woodpecker.segments.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
@@ -62,7 +62,7 @@ class ObjectSource(ReadsAhead):
         first = await self._locate(seq)
         count = await self._count(first)
         loads = (
-            Load(size_bytes=USUAL_BLOCK_BYTES, start=partial(self._fetch, number))
+            PrefetchLoad(size_bytes=USUAL_BLOCK_BYTES, start=partial(self._fetch, number))
             for number in range(first, count)
         )
         fetched = self.ahead.in_order(loads, _raw_bytes)

@@ -33,11 +33,11 @@ from woodpecker.segments.base import (
     Recovered,
     SegmentRef,
 )
-from woodpecker.segments.object.link import Link
+from woodpecker.segments.object.link import BucketLink
 from woodpecker.segments.object.reader import ObjectSource
 from woodpecker.segments.object.tail import Tails
 from woodpecker.segments.object.writer import ObjectSegmentWriter
-from woodpecker.segments.prefetch import Load, closing, in_order
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectStore
 
 READS_AT_ONCE = 32
@@ -56,7 +56,7 @@ class ObjectSegments:
         self._runtime = runtime
         self._tails = Tails()
         # By log id. A writer prepares its next segment while the last one still holds the link.
-        self._links: WeakValueDictionary[str, Link] = WeakValueDictionary()
+        self._links: WeakValueDictionary[str, BucketLink] = WeakValueDictionary()
         self._probed = False
 
     async def prepare(
@@ -72,7 +72,7 @@ class ObjectSegments:
             self._runtime,
             log_id=log_id,
             segment=segment,
-            link=self._links.setdefault(log_id, Link(self._objects, self._runtime)),
+            link=self._links.setdefault(log_id, BucketLink(self._objects, self._runtime)),
             tails=self._tails,
             read_manifest=read_manifest,
             timeout_ms=timeout_ms,
@@ -139,7 +139,7 @@ class ObjectSegments:
                 return None
             return (await self._read_block(ref, number)).facts()
 
-        loads = (Load(size_bytes=0, start=partial(one, number)) for number in range(count))
+        loads = (PrefetchLoad(size_bytes=0, start=partial(one, number)) for number in range(count))
         reads = in_order(self._runtime, loads, max_loads=READS_AT_ONCE, max_bytes=0)
         async with closing(reads):
             return [facts async for facts in reads if facts is not None]
@@ -166,7 +166,7 @@ class ObjectSegments:
         total = sum(size for number, size in listed.items() if number < count)
         # Some stores list new objects late.
         loads = (
-            Load(size_bytes=HEADER_BYTES, start=partial(self._read_header, ref, number))
+            PrefetchLoad(size_bytes=HEADER_BYTES, start=partial(self._read_header, ref, number))
             for number in range(count)
             if number not in listed
         )

@@ -27,7 +27,7 @@ from woodpecker.runtime.retry import Backoff, delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.segments.base import ReadManifest
-from woodpecker.segments.object.link import Link
+from woodpecker.segments.object.link import BucketLink
 from woodpecker.segments.object.tail import ObjectTail, Tails
 from woodpecker.storage.base import Buffer, ObjectStore
 
@@ -60,7 +60,7 @@ class ObjectSegmentWriter:
         *,
         log_id: str,
         segment: Segment,
-        link: Link,
+        link: BucketLink,
         tails: Tails,
         read_manifest: ReadManifest,
         timeout_ms: int,

@@ -8,7 +8,7 @@ from woodpecker.codec.block import Block
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.messages import Blocks, Read, RefusedReply, Request
 from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.replica import Target, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.rpc.base import Answer
 from woodpecker.segments.base import SegmentRef
@@ -58,11 +58,11 @@ class Copies:
     def _refusal(self, index: int, refused: RefusedReply) -> WoodpeckerError:
         text = f"{self}: {self.peers[index]}: {refused.text}"
         match refused.verdict:
-            case Verdict.GONE:
+            case ReplicaVerdict.GONE:
                 return NotFound(text)
-            case Verdict.MISMATCH:
+            case ReplicaVerdict.MISMATCH:
                 return Corrupt(text, where=str(self))
-            case Verdict.FOREIGN:
+            case ReplicaVerdict.FOREIGN:
                 error = Unavailable(text)
                 error.retryable = False
                 return error

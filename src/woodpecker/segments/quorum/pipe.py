@@ -9,7 +9,7 @@ from typing import Protocol
 from woodpecker.codec.messages import Advance, Append, Appended, RefusedReply
 from woodpecker.core import quorum_append as rules
 from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.replica import Target, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target
 from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.rpc.base import Answer, Link
 from woodpecker.runtime.retry import delay_ms
@@ -19,12 +19,12 @@ PIPE_BYTES = 16 << 20  # on their way to one member, of one segment
 LINK_BYTES = 32 << 20  # that the network has not taken, of all segments: then it is enough
 REPLY_MS = 10_000  # a node that says nothing for so long is taken for dead
 
-_STOPS = (Verdict.FENCED, Verdict.GONE)
-_LOSSES = (Verdict.FOREIGN, Verdict.RETIRED, Verdict.MISMATCH)
+_STOPS = (ReplicaVerdict.FENCED, ReplicaVerdict.GONE)
+_LOSSES = (ReplicaVerdict.FOREIGN, ReplicaVerdict.RETIRED, ReplicaVerdict.MISMATCH)
 
 
 class PipeOwner(Protocol):
-    """The view that a ``Pipe`` has of its segment writer."""
+    """The view that a ``ReplicaPipe`` has of its segment writer."""
 
     name: str  # of the log
     pipeline: rules.Pipeline
@@ -32,16 +32,16 @@ class PipeOwner(Protocol):
     def buffer(self, number: int) -> memoryview | None:
         """Block ``number``, if it is still kept."""
 
-    def acknowledged(self, pipe: Pipe, number: int) -> None:
+    def acknowledged(self, pipe: ReplicaPipe, number: int) -> None:
         """The member has block ``number`` and all before it."""
 
-    def stopped(self, pipe: Pipe) -> None:
+    def stopped(self, pipe: ReplicaPipe) -> None:
         """The member answered FENCED or GONE."""
 
-    def lose(self, pipe: Pipe, *, has_forgotten: bool) -> None:
+    def lose(self, pipe: ReplicaPipe, *, has_forgotten: bool) -> None:
         """The member takes no more blocks of this segment."""
 
-    def linked(self, pipe: Pipe) -> None:
+    def linked(self, pipe: ReplicaPipe) -> None:
         """The member can be reached (again)."""
 
     def suspect(self) -> None:
@@ -51,7 +51,7 @@ class PipeOwner(Protocol):
         """Uniform in [0, 1)."""
 
 
-class Pipe:
+class ReplicaPipe:
     """Sends a segment's blocks to one replica, in order and without waiting for each response.
 
     After a failure it resends from the first block that the replica has not acknowledged. It
@@ -182,7 +182,7 @@ class Pipe:
         elif verdict in _LOSSES:
             self.peer.trouble = message.text
             self._owner.lose(self, has_forgotten=True)
-        elif verdict is Verdict.GAP:
+        elif verdict is ReplicaVerdict.GAP:
             self._fill_gap(message.last)
         else:
             self.peer.trouble = message.text

@@ -26,7 +26,7 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import ReadManifest
 from woodpecker.segments.quorum.links import Peer
-from woodpecker.segments.quorum.pipe import Pipe
+from woodpecker.segments.quorum.pipe import ReplicaPipe
 from woodpecker.segments.quorum.watch import Watch
 
 # Half this size costs a tenth of the throughput, and twice this size gains nothing.
@@ -91,7 +91,7 @@ class QuorumSegmentWriter:
         self._read_manifest = read_manifest
         self._timeout_ms = timeout_ms
         self._pipes = tuple(
-            Pipe(self, index, peer, self._target(index)) for index, peer in enumerate(peers)
+            ReplicaPipe(self, index, peer, self._target(index)) for index, peer in enumerate(peers)
         )
         # The kept blocks by number. They are consecutive up to ``pipeline.sent``.
         self._blocks: dict[int, _Block] = {}
@@ -335,24 +335,24 @@ class QuorumSegmentWriter:
         block = self._blocks.get(number)
         return None if block is None else block.buffer
 
-    def acknowledged(self, pipe: Pipe, number: int) -> None:
+    def acknowledged(self, pipe: ReplicaPipe, number: int) -> None:
         if pipe.index in self.pipeline.lost:
             return  # a lost replica may have forgotten the block since [L24]
         self._advance(rules.Acked(member=pipe.index, number=number))
         if self.pipeline.lac >= self._first:
             self._release()
 
-    def stopped(self, pipe: Pipe) -> None:
+    def stopped(self, pipe: ReplicaPipe) -> None:
         self._advance(rules.Stopped(member=pipe.index))
 
-    def lose(self, pipe: Pipe, *, has_forgotten: bool) -> None:
+    def lose(self, pipe: ReplicaPipe, *, has_forgotten: bool) -> None:
         if pipe.index in self.pipeline.lost:
             return
         self._why = f"too few replicas are left ({pipe.peer.why})"
         self._advance(rules.Lost(member=pipe.index, has_forgotten=has_forgotten))
         self._part_from(pipe)
 
-    def _part_from(self, pipe: Pipe) -> None:
+    def _part_from(self, pipe: ReplicaPipe) -> None:
         pipe.stop()
         self._release()
         if self._is_doomed():
@@ -360,7 +360,7 @@ class QuorumSegmentWriter:
         else:
             self.suspect()
 
-    def linked(self, pipe: Pipe) -> None:
+    def linked(self, pipe: ReplicaPipe) -> None:
         if self.pipeline.lac != NO_BLOCK:
             self._watch.tell_soon(self)
 
@@ -430,7 +430,7 @@ class QuorumSegmentWriter:
             if pipe.is_lost or self._is_late(pipe, now_ms) or pipe.peer.is_full()
         )
 
-    def _is_late(self, pipe: Pipe, now_ms: float) -> bool:
+    def _is_late(self, pipe: ReplicaPipe, now_ms: float) -> bool:
         """Whether a replica has been unreachable, or has left a block unanswered, for too long."""
         if pipe.is_lost:
             return False

@@ -192,7 +192,7 @@ class JoiningRole:
 class JournalRole:
     """The ``Role`` that starts the journal, if there is one.
 
-    It has no status or metrics of its own, because ``Process`` fetches those from the child.
+    It has no status or metrics of its own, because ``MemberProcess`` fetches those from the child.
     """
 
     def __init__(self, joining: JoiningRole) -> None:
@@ -213,7 +213,7 @@ class JournalRole:
     collector = JoiningRole.collector
 
 
-class Process(process.Process[Ready]):
+class MemberProcess(process.Process[Ready]):
     """The process of ``woodpecker up --advertise``.
 
     Its status and metrics include the journal's, whose own HTTP port listens on loopback only.

@@ -17,7 +17,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member
 
 
-class Process(process.Process[Ready]):
+class StreamingProcess(process.Process[Ready]):
     """The process of ``up``, ``node serve`` and ``coordinator serve``, which has no journal."""
 
     def __init__(self, settings: ProcessSettings) -> None:

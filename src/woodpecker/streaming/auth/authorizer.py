@@ -36,10 +36,10 @@ from woodpecker.streaming.core.access import (
     ANYBODY,
     CLUSTER_USER,
     MEMBER,
+    AccessVerdict,
     Right,
     Rules,
     User,
-    Verdict,
     Who,
     depends_on_topic,
     known_by_certificate,
@@ -179,9 +179,9 @@ class Authorizer:
         if self.rules is None:
             return unread()
         verdict = may(self.rules, who, right, name, topic)
-        if verdict is Verdict.YES:
+        if verdict is AccessVerdict.YES:
             return None
-        if verdict is Verdict.UNSEEN:
+        if verdict is AccessVerdict.UNSEEN:
             return Refusal(kind=ErrorCode.NOT_FOUND, message=f"there is no channel {name!r}")
         what = f"{right} {name!r}" if name else "operate this service"
         text = f"{who} may not {what}: {_advice(who, right, name)}"

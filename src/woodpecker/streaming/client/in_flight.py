@@ -98,7 +98,7 @@ class Draft:
         )
 
 
-class Verdict(Enum):
+class BatchVerdict(Enum):
     """What becomes of a batch and its session after a refusal."""
 
     AGAIN = auto()  # send it to the same leader again after a pause
@@ -108,7 +108,7 @@ class Verdict(Enum):
     END = auto()  # end the session
 
 
-def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
+def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> BatchVerdict:
     """Decide what follows from a refusal of ``draft``.
 
     Args:
@@ -116,24 +116,24 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> Verdict:
     """
     match refusal.kind:
         case kind if kind in ROUTING:
-            return Verdict.REROUTE
+            return BatchVerdict.REROUTE
         case kind if kind is ErrorCode.GAP or kind in WAITING:
-            return Verdict.AGAIN
+            return BatchVerdict.AGAIN
         case ErrorCode.EXPIRED if may_renew:
-            return Verdict.RENEW
+            return BatchVerdict.RENEW
     # No part of an aborted transaction is ever visible, whatever was written.
     if refusal.kind is ErrorCode.ABORTED:
-        return Verdict.DROP
+        return BatchVerdict.DROP
     if draft.was_cut:
-        return Verdict.END
+        return BatchVerdict.END
     if refusal.kind in (
         ErrorCode.STALE_PRODUCER,
         ErrorCode.EXPIRED,
         ErrorCode.GONE,
         ErrorCode.DENIED,
     ):
-        return Verdict.END
-    return Verdict.DROP
+        return BatchVerdict.END
+    return BatchVerdict.DROP
 
 
 class InFlightWindow:
@@ -276,16 +276,16 @@ class InFlightWindow:
 
     def on_refused(
         self, sequence: int, refusal: Refusal, now_ms: float, *, is_anonymous: bool
-    ) -> tuple[Draft | None, Verdict]:
+    ) -> tuple[Draft | None, BatchVerdict]:
         """Handle a refusal. Return the batch, or None if it was not awaited, and the verdict.
 
         With the verdict DROP, the batch has already been removed from the window.
         """
         if sequence < 0:
-            return (self.ephemerals.popleft() if self.ephemerals else None), Verdict.DROP
+            return (self.ephemerals.popleft() if self.ephemerals else None), BatchVerdict.DROP
         draft = next((d for d in self.flying if d.is_out and d.sequence == sequence), None)
         if draft is None:
-            return None, Verdict.AGAIN
+            return None, BatchVerdict.AGAIN
         draft.is_out = False
         if refusal.kind is ErrorCode.GAP and 0 <= refusal.expected < self.expected:
             # The leader does not know batches that were acknowledged, so the session is lost.
@@ -298,9 +298,9 @@ class InFlightWindow:
             self._paused_until_ms = now_ms + (refusal.after_ms or RETRY_MS)
         elif refusal.kind is ErrorCode.GAP and draft is self.flying[0]:
             self._paused_until_ms = max(self._paused_until_ms, now_ms + RETRY_MS)
-        if verdict is Verdict.DROP:
+        if verdict is BatchVerdict.DROP:
             self.drop(draft)
-        elif verdict is Verdict.RENEW:
+        elif verdict is BatchVerdict.RENEW:
             self.is_forgotten = True
         return draft, verdict
 

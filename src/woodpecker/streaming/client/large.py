@@ -10,11 +10,11 @@ from woodpecker.errors import Aborted, WoodpeckerError
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.in_flight import NO_TXN
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.session import Session
+from woodpecker.streaming.client.session import ProducerSession
 from woodpecker.streaming.core.values import Position
 
 
-async def send_large(env: Environment, session: Session, message: Message) -> Position:
+async def send_large(env: Environment, session: ProducerSession, message: Message) -> Position:
     """Send it, again whole if it is aborted. Raises, cancellation: as ``Producer.send``."""
     give_up_ms = env.runtime.monotonic_ms() + env.timeout_ms
     while True:
@@ -25,7 +25,7 @@ async def send_large(env: Environment, session: Session, message: Message) -> Po
                 raise
 
 
-async def _send_pieces(session: Session, message: Message, step_bytes: int) -> Position:
+async def _send_pieces(session: ProducerSession, message: Message, step_bytes: int) -> Position:
     await session.begin_transaction()
     number = NO_TXN
     starts = range(0, len(message.payload), step_bytes)
@@ -53,7 +53,7 @@ async def _send_pieces(session: Session, message: Message, step_bytes: int) -> P
     return position
 
 
-def _abort(session: Session, number: int, sent: list[asyncio.Future[Any]]) -> None:
+def _abort(session: ProducerSession, number: int, sent: list[asyncio.Future[Any]]) -> None:
     """Say so and do not wait."""
     if sent:
         with suppress(WoodpeckerError):

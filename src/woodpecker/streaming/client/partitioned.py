@@ -24,7 +24,7 @@ from woodpecker.streaming.client.messages import (
     tell_partition,
 )
 from woodpecker.streaming.client.producer import Producer, Transaction
-from woodpecker.streaming.client.session import Session
+from woodpecker.streaming.client.session import ProducerSession
 from woodpecker.streaming.client.subscriptions import Subscription
 from woodpecker.streaming.core.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
@@ -58,7 +58,7 @@ class PartitionedProducer(Producer):
         return f"<Producer of channel {self._channel!r} with {len(self._parts)} partitions>"
 
     @property
-    def session(self) -> Session:
+    def session(self) -> ProducerSession:
         """Of the first partition. Raises: Closed."""
         return self._parts[0].session
 

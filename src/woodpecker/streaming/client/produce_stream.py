@@ -15,9 +15,9 @@ from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error, unknown
 from woodpecker.streaming.client.following import follow_owner, greet, moved
-from woodpecker.streaming.client.in_flight import RETRY_MS, Draft, Verdict
+from woodpecker.streaming.client.in_flight import RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.routing import Route
-from woodpecker.streaming.client.session import AttachState, Session
+from woodpecker.streaming.client.session import AttachState, ProducerSession
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
@@ -85,7 +85,7 @@ class ProduceLane:
         self._env = env
         self._pchannel = pchannel
         self._route = Route(env.routing, env.runtime, pchannel)
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, ProducerSession] = {}
         self._numbers = count(1)
         self._dirty: dict[int, None] = {}  # sessions that may have something to send, in turn
         self._resting: dict[int, None] = {}  # sessions that wait for a time or a new rate
@@ -102,9 +102,9 @@ class ProduceLane:
 
     # --- opening and closing producers ---
 
-    def open(self, channel: str, vcid: int, name: str | None) -> Session:
+    def open(self, channel: str, vcid: int, name: str | None) -> ProducerSession:
         """Add a session. The caller should await its ``opened``."""
-        session = Session(
+        session = ProducerSession(
             self._env, number=next(self._numbers), channel=channel, vcid=vcid, name=name,
             wake=self._wake,
         )  # fmt: skip
@@ -118,7 +118,7 @@ class ProduceLane:
             ]
         return session
 
-    async def leave(self, session: Session) -> None:
+    async def leave(self, session: ProducerSession) -> None:
         """End a session and fail its pending batches. Removing the last one ends the stream."""
         session.end(None, "this producer was closed")
         self._sessions.pop(session.number, None)
@@ -135,13 +135,13 @@ class ProduceLane:
         for session in list(self._sessions.values()):
             await self.leave(session)
 
-    def keep_alive(self, session: Session, txn: int) -> None:
+    def keep_alive(self, session: ProducerSession, txn: int) -> None:
         """Queue a keep-alive for a transaction, if the session is attached to a stream."""
         if self._link is not None and session.standing is AttachState.ATTACHED:
             self._keep_alives[session.number, txn] = None
             self._wakeup.wake()
 
-    def _wake(self, session: Session) -> None:
+    def _wake(self, session: ProducerSession) -> None:
         self._dirty[session.number] = None
         self._wakeup.wake()
 
@@ -234,7 +234,7 @@ class ProduceLane:
             return self._launch(link, session, draft, now_ms), None
         return None, min(pauses, default=None)
 
-    def _may_attach(self, session: Session, now_ms: float, pauses: list[float]) -> bool:
+    def _may_attach(self, session: ProducerSession, now_ms: float, pauses: list[float]) -> bool:
         is_waiting = session.ended_by is None and session.standing is AttachState.AWAY
         # Wait for the ephemerals too. Their refusals carry no sequence number, so they would be
         # mistaken for a refusal of the attach.
@@ -253,7 +253,9 @@ class ProduceLane:
         is_new = draft.sequence < 0
         return max(0.0, link.next_at_ms - now_ms) if is_new and link.rate_bytes_s > 0 else 0.0
 
-    def _launch(self, link: _Link, session: Session, draft: Draft, now_ms: float) -> ProduceUp:
+    def _launch(
+        self, link: _Link, session: ProducerSession, draft: Draft, now_ms: float
+    ) -> ProduceUp:
         if draft.sequence < 0 and link.rate_bytes_s > 0:
             took_ms = draft.size_bytes / link.rate_bytes_s * 1000
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
@@ -314,24 +316,24 @@ class ProduceLane:
             return
         self._wake(session)
         match verdict:
-            case Verdict.DROP:
+            case BatchVerdict.DROP:
                 session.fail(draft, as_error(refusal, session.what))
                 self._leave_hole(session)
-            case Verdict.RENEW:
+            case BatchVerdict.RENEW:
                 session.standing = AttachState.AWAY
-            case Verdict.END:
+            case BatchVerdict.END:
                 self._end(session, draft.refusal or refusal)
-            case Verdict.REROUTE:
+            case BatchVerdict.REROUTE:
                 link.leave(refusal)
 
-    def _on_attached(self, session: Session, frame: Attached) -> None:
+    def _on_attached(self, session: ProducerSession, frame: Attached) -> None:
         why = session.on_attached(frame)
         if why is not None:
             self._end(session, why)
         self._wake(session)
 
     def _on_attach_refused(
-        self, link: _Link, session: Session, refusal: Refusal, now_ms: float
+        self, link: _Link, session: ProducerSession, refusal: Refusal, now_ms: float
     ) -> None:
         session.standing = AttachState.AWAY
         if refusal.kind is ErrorCode.EXPIRED:
@@ -347,14 +349,14 @@ class ProduceLane:
         else:
             self._end(session, refusal)
 
-    def _leave_hole(self, session: Session) -> None:
+    def _leave_hole(self, session: ProducerSession) -> None:
         why = session.leave_hole()
         if why is not None:
             self._end(session, why)
 
     # --- commits whose session ended before their response ---
 
-    def _end(self, session: Session, refusal: Refusal) -> None:
+    def _end(self, session: ProducerSession, refusal: Refusal) -> None:
         """End the session, and ask the leader about the commits that may have been written."""
         commits = session.window.take_unknown_commits()
         session.end(refusal)
@@ -362,7 +364,7 @@ class ProduceLane:
             work = self._ask(session, commits, refusal)
             self._asking[session.number] = self._env.runtime.spawn(work, "describe transactions")
 
-    async def _ask(self, session: Session, commits: list[Draft], refusal: Refusal) -> None:
+    async def _ask(self, session: ProducerSession, commits: list[Draft], refusal: Refusal) -> None:
         try:
             while commits:
                 outcome = await self._describe(session, commits[0], refusal)
@@ -377,7 +379,7 @@ class ProduceLane:
                 session.fail(draft, unknown(refusal, session.what))
 
     async def _describe(
-        self, session: Session, draft: Draft, refusal: Refusal
+        self, session: ProducerSession, draft: Draft, refusal: Refusal
     ) -> Ack | WoodpeckerError:
         request = DescribeTransaction(
             pchannel=self._pchannel,

@@ -34,7 +34,7 @@ from woodpecker.streaming.client.messages import (
     checked_size,
 )
 from woodpecker.streaming.client.produce_stream import ProduceLane
-from woodpecker.streaming.client.session import Result, Session
+from woodpecker.streaming.client.session import ProducerSession, Result
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
@@ -68,7 +68,7 @@ class Producer:
         self._env = env
         self._lane = lane
         self._info = info
-        self._session: Session | None = None
+        self._session: ProducerSession | None = None
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -77,7 +77,7 @@ class Producer:
         return f"<Producer{name} of channel {self._info.name!r}{state}>"
 
     @property
-    def session(self) -> Session:
+    def session(self) -> ProducerSession:
         """Internal: the state that transactions use. Raises ``Closed`` unless it is open."""
         if self._is_closed:
             raise Closed("this producer is closed: open a new one")

@@ -96,7 +96,7 @@ class AttachState(Enum):
     ATTACHED = auto()
 
 
-class Session:
+class ProducerSession:
     """Holds the state of one producer. The ``ProduceLane`` of its pchannel does the I/O for it.
 
     Attributes:
@@ -113,7 +113,7 @@ class Session:
         channel: str,
         vcid: int,
         name: str | None,
-        wake: Callable[[Session], None],
+        wake: Callable[[ProducerSession], None],
     ) -> None:
         self.number = number
         self.channel = channel

@@ -9,7 +9,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core import balance
 from woodpecker.streaming.core.assignment import NodeLife
-from woodpecker.streaming.core.balance import Load, Move
+from woodpecker.streaming.core.balance import Move, PchannelLoad
 from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.workers import member_of
@@ -35,8 +35,8 @@ class Balancer:
         self._began_ms = self._runtime.monotonic_ms()
         self._first_node_ms: float | None = None
         self.is_settled = False
-        self._totals: dict[str, Load] = {}
-        self._loads: dict[str, Load] = {}  # by pchannel, as last served
+        self._totals: dict[str, PchannelLoad] = {}
+        self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
         self._moved_ms = self._began_ms
         self.policy = Policy()
         self.level = 1  # of features
@@ -118,9 +118,9 @@ class Balancer:
         status = self._status(record)
         return status is None or status.state != "serving" or status.lag_ms > LAG_LIMIT_MS
 
-    def _held(self, records: Mapping[str, PchannelRecord]) -> dict[str, dict[str, Load]]:
+    def _held(self, records: Mapping[str, PchannelRecord]) -> dict[str, dict[str, PchannelLoad]]:
         """Loads by living node and pchannel."""
-        held: dict[str, dict[str, Load]] = {}
+        held: dict[str, dict[str, PchannelLoad]] = {}
         for name, node in self._membership.fleet.nodes.items():
             if self._membership.standing(name, node.record.incarnation) is NodeHealth.LIVE:
                 held[name] = {}
@@ -129,10 +129,12 @@ class Balancer:
                 continue
             status = self._status(record)
             if status is not None and status.state == "serving":
-                self._loads[name] = Load(bytes_s=status.bytes_s, memory_bytes=status.memory_bytes)
+                self._loads[name] = PchannelLoad(
+                    bytes_s=status.bytes_s, memory_bytes=status.memory_bytes
+                )
             held[record.owner.node][name] = self._load(name)
         return held
 
-    def _load(self, pchannel: str) -> Load:
+    def _load(self, pchannel: str) -> PchannelLoad:
         """What it was worth when it was last served: while it moves it is worth no less."""
-        return self._loads.get(pchannel, Load())
+        return self._loads.get(pchannel, PchannelLoad())

@@ -43,7 +43,7 @@ class Right(StrEnum):
     OPERATE = "operate"
 
 
-class Verdict(StrEnum):
+class AccessVerdict(StrEnum):
     """The result of a permission check."""
 
     YES = "yes"
@@ -160,26 +160,26 @@ ANYBODY = Who()
 MEMBER = Who(is_member=True)
 
 
-def may(rules: Rules, who: Who, right: Right, name: str = "", topic: str = "") -> Verdict:
+def may(rules: Rules, who: Who, right: Right, name: str = "", topic: str = "") -> AccessVerdict:
     """Decide whether ``who`` has ``right`` on the channel ``name``, which ``operate`` ignores.
 
     ``topic`` is as for ``Grant.covers``.
     """
     if who.is_member or rules.is_open:
-        return Verdict.YES
+        return AccessVerdict.YES
     grants = grants_of(rules, who)
     if right is Right.OPERATE:
         has = any(grant.right is Right.OPERATE for grant in grants)
-        return Verdict.YES if has else Verdict.NO
+        return AccessVerdict.YES if has else AccessVerdict.NO
     fitting = [g.right for g in grants if g.right is not Right.OPERATE and g.covers(name, topic)]
     if right in fitting:
-        return Verdict.YES
-    return Verdict.NO if fitting else Verdict.UNSEEN
+        return AccessVerdict.YES
+    return AccessVerdict.NO if fitting else AccessVerdict.UNSEEN
 
 
 def sees(rules: Rules, who: Who, name: str) -> bool:
     """Return whether ``who`` may know that the channel ``name`` exists."""
-    return may(rules, who, Right.READ, name) is not Verdict.UNSEEN
+    return may(rules, who, Right.READ, name) is not AccessVerdict.UNSEEN
 
 
 def depends_on_topic(rules: Rules, who: Who, name: str) -> bool:

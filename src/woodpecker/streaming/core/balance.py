@@ -16,23 +16,23 @@ WEIGHTS = (0.5, 0.3, 0.2)  # bytes/s, memory, count
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load:
+class PchannelLoad:
     """Of a pchannel, or the sum of several."""
 
     bytes_s: float = 0.0
     memory_bytes: int = 0
     count: int = 1
 
-    def __add__(self, other: Load) -> Load:
-        return Load(
+    def __add__(self, other: PchannelLoad) -> PchannelLoad:
+        return PchannelLoad(
             bytes_s=self.bytes_s + other.bytes_s,
             memory_bytes=self.memory_bytes + other.memory_bytes,
             count=self.count + other.count,
         )
 
 
-NOTHING = Load(count=0)
-SMALL = Load(bytes_s=64 * 1024, memory_bytes=16 << 20)  # of a node
+NOTHING = PchannelLoad(count=0)
+SMALL = PchannelLoad(bytes_s=64 * 1024, memory_bytes=16 << 20)  # of a node
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,26 +44,26 @@ class Move:
     target: str
 
 
-def total(loads: Mapping[str, Load]) -> Load:
+def total(loads: Mapping[str, PchannelLoad]) -> PchannelLoad:
     """The sum."""
     return sum(loads.values(), NOTHING)
 
 
-def lightest(nodes: Mapping[str, Load], fit: Collection[str]) -> str | None:
+def lightest(nodes: Mapping[str, PchannelLoad], fit: Collection[str]) -> str | None:
     """The fit node with the lowest score; None: none is fit. ``nodes``: the total of each."""
     scores = _Scores(nodes)
     found = sorted(fit, key=lambda node: (scores.of(nodes.get(node, NOTHING)), node))
     return found[0] if found else None
 
 
-def has_lean(nodes: Mapping[str, Mapping[str, Load]], fit: Collection[str]) -> bool:
+def has_lean(nodes: Mapping[str, Mapping[str, PchannelLoad]], fit: Collection[str]) -> bool:
     """Whether a fit node has less than half of the pchannels that a node has on average."""
     mean = sum(map(len, nodes.values())) / max(1, len(nodes))
     return any(len(nodes[node]) < mean / 2 for node in fit if node in nodes)
 
 
 def moves(
-    nodes: Mapping[str, Mapping[str, Load]],
+    nodes: Mapping[str, Mapping[str, PchannelLoad]],
     movable: Collection[str],
     fit: Collection[str],
     limit: int,
@@ -93,8 +93,8 @@ def moves(
 
 
 def _best_move(
-    held: Mapping[str, Mapping[str, Load]],
-    totals: Mapping[str, Load],
+    held: Mapping[str, Mapping[str, PchannelLoad]],
+    totals: Mapping[str, PchannelLoad],
     scores: _Scores,
     free: Collection[str],
     fit: Collection[str],
@@ -124,7 +124,7 @@ def _best_move(
 class _Scores:
     """Scores relative to the mean of these nodes."""
 
-    def __init__(self, nodes: Mapping[str, Load]) -> None:
+    def __init__(self, nodes: Mapping[str, PchannelLoad]) -> None:
         whole, count = total(nodes), max(1, len(nodes))
         means = (
             max(whole.bytes_s / count, SMALL.bytes_s),
@@ -133,6 +133,6 @@ class _Scores:
         )
         self._factors = tuple(weight / mean for weight, mean in zip(WEIGHTS, means, strict=True))
 
-    def of(self, load: Load) -> float:
+    def of(self, load: PchannelLoad) -> float:
         bytes_s, memory, count = self._factors
         return load.bytes_s * bytes_s + load.memory_bytes * memory + load.count * count

@@ -26,7 +26,7 @@ class Mode(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load:
+class RateLoad:
     """One source of pressure: slow down from ``soft``, refuse from ``hard``."""
 
     name: str
@@ -49,7 +49,7 @@ class RateState:
         return {Mode.NORMAL: 0, Mode.SLOWDOWN: self.bytes_s, Mode.REJECT: -1}[self.mode]
 
 
-def step(state: RateState, loads: Sequence[Load], *, measured_bytes_s: int) -> RateState:
+def step(state: RateState, loads: Sequence[RateLoad], *, measured_bytes_s: int) -> RateState:
     """The next state; call it once a second. Multiply down, add up; leaves a mode only 20 % below its bound.
 
     Args:
@@ -68,7 +68,9 @@ def step(state: RateState, loads: Sequence[Load], *, measured_bytes_s: int) -> R
     return RateState(mode=Mode.SLOWDOWN, bytes_s=slower, cause=soft.name)
 
 
-def _over(loads: Sequence[Load], bound: Callable[[Load], float], *, is_in: bool) -> Load | None:
+def _over(
+    loads: Sequence[RateLoad], bound: Callable[[RateLoad], float], *, is_in: bool
+) -> RateLoad | None:
     """The load furthest above its bound; a mode that we are in is left only well below."""
     factor = LEAVE if is_in else 1.0
     over = [load for load in loads if load.value >= bound(load) * factor]

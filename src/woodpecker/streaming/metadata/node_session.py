@@ -16,7 +16,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 
 
-class NodeSession:
+class StreamNodeSession:
     """Registers a node under its name and sends its heartbeats. Use it on one event loop.
 
     A process that starts under a node's name takes the record over at once, with a new incarnation.

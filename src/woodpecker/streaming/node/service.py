@@ -21,7 +21,7 @@ from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.node_session import NodeSession
+from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -96,7 +96,7 @@ class StreamingNode:
         client: an open client of the store that holds the logs. The caller closes it.
         store: the store that holds the service's metadata records.
         node: the node's permanent id. Only one process may use it at a time.
-        host, claim: identify a cluster member, as for ``NodeSession.register``.
+        host, claim: identify a cluster member, as for ``StreamNodeSession.register``.
         dialer: connects to other members. With None, no requests are relayed.
         authorizer: checks the permissions of principals. With None, only cluster members are known.
         spent: returns what this process has spent on requests. None means that they are free.
@@ -132,7 +132,7 @@ class StreamingNode:
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
         self._client = client
-        self._session = NodeSession(
+        self._session = StreamNodeSession(
             records,
             runtime,
             node,
@@ -218,7 +218,7 @@ class StreamingNode:
             watcher()
 
     async def register(self) -> NodeRecord:
-        """Announce this node to coordinators. Raises: the errors of ``NodeSession.register``."""
+        """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
         return await self._session.register(
             address=self.address,

@@ -13,7 +13,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.transport.direct import Direct
-from woodpecker.streaming.transport.grpc_route import Route
+from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 TICKET_BYTES = 32
@@ -30,7 +30,7 @@ class DirectPort:
         self._handshake_s = settings.handshake_ms / 1000
         self._server: asyncio.Server | None = None
         self._ports = ""
-        self._offers: dict[bytes, tuple[Route, bytes]] = {}
+        self._offers: dict[bytes, tuple[GrpcRoute, bytes]] = {}
         self._greeting: dict[Direct, asyncio.Task[None]] = {}
 
     async def listen(self, beside: str, port: int) -> None:
@@ -55,7 +55,7 @@ class DirectPort:
         _log.info("direct connections are served at %s:%d", host, port)
 
     @contextmanager
-    def offer(self, route: Route) -> Iterator[str]:
+    def offer(self, route: GrpcRoute) -> Iterator[str]:
         """The header for a stream, good once and for so long; "": nobody listens."""
         ticket, answer = self._runtime.token(), self._runtime.token()
         self._offers[ticket.encode()] = route, answer.encode()

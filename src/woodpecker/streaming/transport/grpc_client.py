@@ -301,7 +301,7 @@ class GrpcStream:
         headers = self._identity.headers(address, method.path)
         self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
         least_bytes = grpc_route.WORK_FRAME_BYTES if method is STREAMS[StreamKind.WORK] else 0
-        route = self._route = grpc_route.Route(
+        route = self._route = grpc_route.GrpcRoute(
             self._call, dialer.settings, is_client=True, least_frame_bytes=least_bytes
         )
         self._call.add_done_callback(lambda _: route.cut())

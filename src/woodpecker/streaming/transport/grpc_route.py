@@ -27,7 +27,7 @@ LEAVING = b"\xf8\x7f\x01"  # to protobuf: field 2047, which no frame has
 WORK_FRAME_BYTES = 8 << 10
 
 
-class Route:
+class GrpcRoute:
     """Encoded frames of one side of ``call``. One task reads, one writes; both may raise ConnectionError.
 
     Args:

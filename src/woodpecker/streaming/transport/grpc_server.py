@@ -33,7 +33,7 @@ from woodpecker.streaming.transport.grpc_frames import (
     StreamMethod,
     UnaryMethod,
 )
-from woodpecker.streaming.transport.grpc_route import Route
+from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
 from woodpecker.streaming.transport.pipe import Pipe
@@ -178,7 +178,7 @@ class GrpcServer:
     async def _serve_stream(
         self, kind: StreamKind, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
-        route = Route(context, self.settings, is_client=False)
+        route = GrpcRoute(context, self.settings, is_client=False)
         end = _ServerEnd(route, STREAMS[kind], kind, self.settings.request_ms)
         self._made += 1
         number = self._made
@@ -211,7 +211,7 @@ class GrpcServer:
 class _ServerEnd:
     """The server's end of a stream; it lives on when the call is cancelled under it."""
 
-    def __init__(self, route: Route, method: StreamMethod, what: str, first_ms: int) -> None:
+    def __init__(self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int) -> None:
         self.principal: Principal = PRINCIPAL.get()
         self._method = method
         self._route = route

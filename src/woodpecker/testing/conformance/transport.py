@@ -46,7 +46,7 @@ from woodpecker.codec.messages import (
     Welcome,
 )
 from woodpecker.core.manifest import End
-from woodpecker.core.replica import Target, Tip, Verdict
+from woodpecker.core.replica import ReplicaVerdict, Target, Tip
 from woodpecker.errors import Closed, NotFound, Unavailable
 from woodpecker.rpc.base import Answer, Handler, Link, Responder, Server, Transport
 
@@ -151,7 +151,7 @@ EXCHANGES: tuple[tuple[Request, Buffer, Reply, Buffer], ...] = (
     (GetStatus(), b"", Status(text=b"{}"), b""),
     (ListSegments(), b"", Status(text=b"[]"), b""),
     (append(5), b"block", RefusedReply(code="overloaded", text="disk full"), b""),
-    (append(5), b"", RefusedReply(code="unavailable", text="gap", verdict=Verdict.GAP, last=4), b""),
+    (append(5), b"", RefusedReply(code="unavailable", text="gap", verdict=ReplicaVerdict.GAP, last=4), b""),
 )  # fmt: skip
 
 

@@ -15,7 +15,7 @@ from woodpecker.codec.journal import Kind
 from woodpecker.core import node_disk, quorum_append, replica
 from woodpecker.core import quorum_recovery as recovery_rules
 from woodpecker.core.quorum_recovery import Decided
-from woodpecker.core.replica import Decision, Replica, Tip, Verdict, Vote
+from woodpecker.core.replica import Decision, Replica, ReplicaVerdict, Tip, Vote
 from woodpecker.logstore import node, reading, replay, writing
 from woodpecker.segments.quorum import recovery as quorum_recovery
 from woodpecker.testing.sim.mutants import Patches, mutant
@@ -64,9 +64,9 @@ def fenced_node_answers_queued_blocks() -> Patches:
 def block_accepted_with_a_gap() -> Patches:
     def take(copy: Replica, block: Any) -> Decision:
         if block.number <= copy.last:
-            return replica._decide(Verdict.WAIT, copy)
+            return replica._decide(ReplicaVerdict.WAIT, copy)
         tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-        return replica._decide(Verdict.STORE, structs.replace(copy, queued=tip))
+        return replica._decide(ReplicaVerdict.STORE, structs.replace(copy, queued=tip))
 
     return [(replica, "_take", take)]
 

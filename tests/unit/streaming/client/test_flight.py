@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from woodpecker.streaming.client.in_flight import (
     CUT_BYTES,
     IN_FLIGHT,
+    BatchVerdict,
     Draft,
     InFlightWindow,
-    Verdict,
     judge,
 )
 from woodpecker.streaming.client.messages import Message
@@ -33,27 +33,27 @@ def _refusal(kind: ErrorCode, **meta: int) -> Refusal:
 
 VERDICTS = [
     # class, was cut, may renew, verdict
-    (ErrorCode.MOVED, False, True, Verdict.REROUTE),
-    (ErrorCode.UNKNOWN, True, True, Verdict.REROUTE),
-    (ErrorCode.LATER, True, True, Verdict.AGAIN),
-    (ErrorCode.UNAVAILABLE, False, True, Verdict.AGAIN),
-    (ErrorCode.GAP, True, False, Verdict.AGAIN),
-    (ErrorCode.EXPIRED, False, True, Verdict.RENEW),
-    (ErrorCode.EXPIRED, False, False, Verdict.END),
-    (ErrorCode.ABORTED, False, True, Verdict.DROP),
-    (ErrorCode.ABORTED, True, True, Verdict.DROP),
-    (ErrorCode.STALE_PRODUCER, False, True, Verdict.END),
-    (ErrorCode.GONE, False, True, Verdict.END),
-    (ErrorCode.INVALID, False, True, Verdict.DROP),
-    (ErrorCode.CONDITION, False, True, Verdict.DROP),
-    (ErrorCode.INVALID, True, False, Verdict.END),
-    (ErrorCode.GONE, True, False, Verdict.END),
+    (ErrorCode.MOVED, False, True, BatchVerdict.REROUTE),
+    (ErrorCode.UNKNOWN, True, True, BatchVerdict.REROUTE),
+    (ErrorCode.LATER, True, True, BatchVerdict.AGAIN),
+    (ErrorCode.UNAVAILABLE, False, True, BatchVerdict.AGAIN),
+    (ErrorCode.GAP, True, False, BatchVerdict.AGAIN),
+    (ErrorCode.EXPIRED, False, True, BatchVerdict.RENEW),
+    (ErrorCode.EXPIRED, False, False, BatchVerdict.END),
+    (ErrorCode.ABORTED, False, True, BatchVerdict.DROP),
+    (ErrorCode.ABORTED, True, True, BatchVerdict.DROP),
+    (ErrorCode.STALE_PRODUCER, False, True, BatchVerdict.END),
+    (ErrorCode.GONE, False, True, BatchVerdict.END),
+    (ErrorCode.INVALID, False, True, BatchVerdict.DROP),
+    (ErrorCode.CONDITION, False, True, BatchVerdict.DROP),
+    (ErrorCode.INVALID, True, False, BatchVerdict.END),
+    (ErrorCode.GONE, True, False, BatchVerdict.END),
 ]
 
 
 @pytest.mark.parametrize(("kind", "was_cut", "may_renew", "verdict"), VERDICTS)
 def test_what_a_refusal_means(
-    kind: ErrorCode, was_cut: bool, may_renew: bool, verdict: Verdict
+    kind: ErrorCode, was_cut: bool, may_renew: bool, verdict: BatchVerdict
 ) -> None:
     assert judge(_draft(was_cut=was_cut), _refusal(kind), may_renew=may_renew) is verdict
 
@@ -99,7 +99,7 @@ def test_a_gap_below_what_was_acknowledged_means_that_the_session_is_forgotten()
     assert window.on_ack(0) is None  # again
     gap = _refusal(ErrorCode.GAP, expected=0)
     draft, verdict = window.on_refused(1, gap, 0, is_anonymous=True)
-    assert verdict is Verdict.RENEW
+    assert verdict is BatchVerdict.RENEW
     assert window.next_draft(0) is None
     window.begin(0)
     assert window.next_draft(0) is draft
@@ -221,12 +221,12 @@ class _World:
             sequence, refusal, self.now_ms, is_anonymous=self.is_anonymous
         )
         assert draft is not None
-        if verdict is Verdict.DROP:
+        if verdict is BatchVerdict.DROP:
             self.never.append(_name(draft))
-        elif verdict is Verdict.END:
+        elif verdict is BatchVerdict.END:
             self._end()
         else:
-            assert verdict is Verdict.AGAIN
+            assert verdict is BatchVerdict.AGAIN
 
     def _cut(self) -> None:
         self.ghosts += self.up

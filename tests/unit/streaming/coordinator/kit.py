@@ -17,7 +17,7 @@ from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus
-from woodpecker.streaming.metadata.node_session import NodeSession
+from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import (
@@ -68,7 +68,7 @@ class Log:
 class FakeNode:
     """A streaming node without logs: declarative, one wish per pchannel, slow as told."""
 
-    session: NodeSession
+    session: StreamNodeSession
     server: MemoryServer
 
     def __init__(self, world: World, name: str) -> None:
@@ -90,7 +90,7 @@ class FakeNode:
         self.lost: list[str] = []
 
     async def start(self) -> None:
-        self.session = NodeSession(
+        self.session = StreamNodeSession(
             self.world.node_records,
             self.runtime,
             self.name,

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from woodpecker.streaming.core.access import (
     ANYBODY,
     MEMBER,
+    AccessVerdict,
     Grant,
     Quota,
     Right,
     Rules,
     User,
-    Verdict,
     Who,
     is_known,
     known_by_certificate,
@@ -28,7 +28,7 @@ from woodpecker.streaming.core.access import (
 )
 
 READ, WRITE, MANAGE, OPERATE = Right.READ, Right.WRITE, Right.MANAGE, Right.OPERATE
-YES, NO, UNSEEN = Verdict.YES, Verdict.NO, Verdict.UNSEEN
+YES, NO, UNSEEN = AccessVerdict.YES, AccessVerdict.NO, AccessVerdict.UNSEEN
 
 RULES = Rules(
     users={

@@ -6,12 +6,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from woodpecker.streaming.core import balance
-from woodpecker.streaming.core.balance import Load, Move, lightest, moves, total
+from woodpecker.streaming.core.balance import Move, PchannelLoad, lightest, moves, total
 
 
-def loads(**nodes: list[float]) -> dict[str, dict[str, Load]]:
+def loads(**nodes: list[float]) -> dict[str, dict[str, PchannelLoad]]:
     return {
-        node: {f"{node}.{i}": Load(bytes_s=x, memory_bytes=1) for i, x in enumerate(xs)}
+        node: {f"{node}.{i}": PchannelLoad(bytes_s=x, memory_bytes=1) for i, x in enumerate(xs)}
         for node, xs in nodes.items()
     }
 
@@ -26,7 +26,10 @@ def test_the_lightest_fit_node_and_ties_by_id() -> None:
 
 def test_next_to_nothing_is_no_load() -> None:
     """A hundred bytes of memory made one of two idle nodes the lighter one, whatever it had."""
-    some, more = Load(memory_bytes=64, count=10), Load(memory_bytes=582, bytes_s=20.0, count=6)
+    some, more = (
+        PchannelLoad(memory_bytes=64, count=10),
+        PchannelLoad(memory_bytes=582, bytes_s=20.0, count=6),
+    )
     assert lightest({"a": some, "b": more}, ["a", "b"]) == "b"
 
 
@@ -57,7 +60,7 @@ NODES = st.dictionaries(
 )
 
 
-def cost(nodes: dict[str, dict[str, Load]]) -> float:
+def cost(nodes: dict[str, dict[str, PchannelLoad]]) -> float:
     scores = balance._Scores({node: total(held) for node, held in nodes.items()})
     return sum(scores.of(total(held)) ** 2 for held in nodes.values())
 

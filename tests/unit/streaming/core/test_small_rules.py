@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.filters import matches
-from woodpecker.streaming.core.rates import Load, Mode, RateState, step
+from woodpecker.streaming.core.rates import Mode, RateLoad, RateState, step
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.retention import kept_from, trim_point
@@ -87,10 +87,10 @@ def test_all_that_is_given_must_hold() -> None:
 # ------------------------------------------------------------------------------------- rates
 
 
-def load(value: float) -> list[Load]:
+def load(value: float) -> list[RateLoad]:
     return [
-        Load(name="queue", value=value, soft=100, hard=200),
-        Load(name="memory", value=1, soft=2, hard=3),
+        RateLoad(name="queue", value=value, soft=100, hard=200),
+        RateLoad(name="memory", value=1, soft=2, hard=3),
     ]
 
 
@@ -118,7 +118,10 @@ def test_reject_is_left_well_below_its_bound_and_slowly() -> None:
 
 
 def test_the_strictest_source_decides() -> None:
-    loads = [Load(name="a", value=150, soft=100, hard=200), Load(name="b", value=3, soft=1, hard=9)]
+    loads = [
+        RateLoad(name="a", value=150, soft=100, hard=200),
+        RateLoad(name="b", value=3, soft=1, hard=9),
+    ]
     assert step(RateState(), loads, measured_bytes_s=9 << 20).cause == "b"
 
 

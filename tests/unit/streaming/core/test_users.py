@@ -10,11 +10,11 @@ from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import (
     MOST_GRANTS,
     MOST_USERS,
+    AccessVerdict,
     Grant,
     Quota,
     Right,
     Rules,
-    Verdict,
     Who,
     may,
 )
@@ -27,7 +27,7 @@ def test_the_first_user_closes_the_service_for_good() -> None:
     assert Rules().is_open and not ANN.is_open
     emptied = users.without_user(ANN, "ann")
     assert not emptied.users and not emptied.is_open
-    assert may(emptied, Who(user="ann"), Right.READ, "a") is Verdict.UNSEEN
+    assert may(emptied, Who(user="ann"), Right.READ, "a") is AccessVerdict.UNSEEN
 
 
 def test_grants_come_and_go_as_they_were_given() -> None:

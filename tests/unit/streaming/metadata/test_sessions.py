@@ -7,7 +7,7 @@ from dataclasses import replace
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.metadata.node_session import NodeSession
+from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.faulty import Fault, Faults, FaultyMetadata
@@ -30,8 +30,8 @@ class World:
         self.changes: list[NodeRecord] = []
         self.lost: list[str] = []
 
-    def session(self) -> NodeSession:
-        return NodeSession(
+    def session(self) -> StreamNodeSession:
+        return StreamNodeSession(
             self.faulty,
             self.runtime,
             "n1",

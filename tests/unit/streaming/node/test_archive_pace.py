@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from woodpecker.streaming.node.archive.pace import ArchiveBudget, Pace
+from woodpecker.streaming.node.archive.pace import ArchiveBudget, ArchivePace
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
@@ -20,7 +20,9 @@ async def test_all_tasks_of_a_kind_share_one_part_of_the_time(is_busy, is_late, 
 
     async def part_of(share) -> float:
         async def work() -> None:
-            pace = Pace(runtime, budget, share, is_busy=lambda: is_busy, is_late=lambda: is_late)
+            pace = ArchivePace(
+                runtime, budget, share, is_busy=lambda: is_busy, is_late=lambda: is_late
+            )
             for _ in range(100):
                 await runtime.sleep_ms(5)
                 await pace.rest()

@@ -20,7 +20,7 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
 from woodpecker.codec.kafka_records import CONTROL, OpenBatch, Record, pack, read_head, unpack
-from woodpecker.kafka.ports import Connection, NewBatch, Refused
+from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.slices import KAFKA
@@ -251,7 +251,7 @@ async def test_progress_in_the_slices_never_passes_a_message_that_was_not_sent()
 
 
 async def is_out_of_range(partition, offset):
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(KafkaRefusal) as caught:
         await partition.fetch(offset, 1 << 20, 1_000)
     return caught.value.reason is Error.OFFSET_OUT_OF_RANGE
 
@@ -383,7 +383,7 @@ async def test_a_missing_object_is_corrupt_only_for_the_true_leader(is_replaced)
             (lost,) = await cluster.log.objects.list("archive/")
             await cluster.log.objects.delete(lost.name)
             assert (await natively(cluster, member)).kind is ErrorCode.CORRUPT
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await partition.fetch(0, 1 << 20, 1_000)
         wanted = Error.NOT_LEADER_OR_FOLLOWER if is_replaced else Error.CORRUPT_MESSAGE
         assert caught.value.reason is wanted

@@ -20,7 +20,7 @@ from tests.unit.streaming.node.kit import (
 from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
-from woodpecker.kafka.ports import Connection, NewBatch, Refused
+from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.core import marks
@@ -91,7 +91,7 @@ async def test_batches_get_dense_offsets_and_come_back_as_they_were_sent():
         assert await read(partition, 1) == [(1, b"b"), (2, b"c")]
         at_end = await partition.fetch(3, 1 << 20, 0)
         assert (at_end.batches, at_end.start, at_end.end) == ([], 0, 3)
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await partition.fetch(4, 1 << 20, 0)
         assert caught.value.reason is Error.OFFSET_OUT_OF_RANGE
 
@@ -105,7 +105,7 @@ async def test_a_repeat_gets_its_first_offset_a_gap_and_an_old_epoch_are_refused
             batch = new_batch(*values, producer=5, epoch=epoch, sequence=sequence)
             try:
                 return await partition.produce(batch, connection)
-            except Refused as error:
+            except KafkaRefusal as error:
                 return error.reason
 
         assert await send(b"a", b"b", sequence=7) == 0, "an unknown one may begin anywhere"
@@ -173,7 +173,7 @@ async def test_the_next_owner_goes_on_and_reads_the_log():
             await partition.produce(batch, connection)
         other = await cluster.node("n2")
         await cluster.assign(other)
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await partition.produce(new_batch(b"late"), connection)
         assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
         after = await opened(cluster, other)
@@ -247,7 +247,7 @@ async def test_messages_from_before_the_level_rose_count_down_from_there(
         await producing.send(b"31", txn_number=0, commit=True)
         for _ in range(62):
             await producing.ack()
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await opened(cluster, member)
         assert caught.value.reason is Error.LEADER_NOT_AVAILABLE
         await raise_level(cluster.admin)
@@ -280,7 +280,7 @@ async def test_a_replaced_leader_does_not_say_for_ever_that_there_is_nothing_new
         await cluster.runtime.sleep_ms(11_000)
         await partition.fetch(1, 1 << 20, 0)
         await cluster.runtime.sleep_ms(100)
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await partition.fetch(1, 1 << 20, 0)
         assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
 
@@ -298,13 +298,13 @@ async def test_who_waits_for_a_deleted_partition_hears_of_it():
             partition.fetch(0, 1 << 20, 0),
             partition.produce(new_batch(b"a"), Connection()),
         ):
-            with pytest.raises(Refused) as caught:
+            with pytest.raises(KafkaRefusal) as caught:
                 await work
             assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION
         await cluster.admin.change(
             VCHANNELS.key(NAME),
             lambda _: VchannelRecord(name=NAME, vcid=VCID, pchannel=P, state=Life.DELETED),
         )
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(KafkaRefusal) as caught:
             await LedPartitions(member.node, cluster.admin).open(NAME, 0)
         assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition
 
-from woodpecker.kafka.ports import Connection, Refused
+from woodpecker.kafka.ports import Connection, KafkaRefusal
 from woodpecker.testing.virtual import on_virtual_time
 
 HOUR_MS = 3_600_000
@@ -19,7 +19,7 @@ async def test_a_record_with_the_time_of_the_wall_clock_is_accepted_right_after_
         now_ms = member.site.runtime.now_us() // 1000
         await partition.produce(replace(new_batch(b"morning"), newest_ms=now_ms), Connection())
         assert partition.end == 1
-        with pytest.raises(Refused, match="ahead"):
+        with pytest.raises(KafkaRefusal, match="ahead"):
             await partition.produce(
                 replace(new_batch(b"later"), newest_ms=now_ms + 2 * HOUR_MS), Connection()
             )

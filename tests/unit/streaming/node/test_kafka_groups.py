@@ -12,7 +12,7 @@ from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
 from woodpecker.kafka.backend import groups as driver
 from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.ports import GroupLog, Refused
+from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import groups as rules
@@ -52,12 +52,12 @@ async def test_commits_and_generations_are_there_for_the_next_owner():
         other = await cluster.node("n2")
         await cluster.assign(other)
         for wrong in (log.commit("g", {1: Committed(offset=9)}), log.prove()):
-            with pytest.raises(Refused) as caught:
+            with pytest.raises(KafkaRefusal) as caught:
                 await wrong
             assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
         async with asyncio.timeout(10):
             await log.ended()
-        with pytest.raises(Refused):
+        with pytest.raises(KafkaRefusal):
             groups.log_of("g")
         after = await groups_of(cluster, other)
         led: list[GroupLog] = []

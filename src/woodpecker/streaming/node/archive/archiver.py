@@ -19,7 +19,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.node.archive.compactor import Compactor
 from woodpecker.streaming.node.archive.merging import Merger
-from woodpecker.streaming.node.archive.pace import Pace, Share
+from woodpecker.streaming.node.archive.pace import ArchivePace, Share
 from woodpecker.streaming.node.archive.rounds import Goal, Round
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -121,9 +121,9 @@ class Archiver:
         else:
             self._said.pop(what, None)
 
-    def _new_pace(self, share: Share) -> Pace:
+    def _new_pace(self, share: Share) -> ArchivePace:
         leader = self._leader
-        return Pace(
+        return ArchivePace(
             leader.runtime,
             leader.context.archive_budget,
             share,

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.compaction import (
 )
 from woodpecker.streaming.core.key_map import KeyMap
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
 RECORDS_A_TURN = 500  # one or two milliseconds
@@ -49,7 +49,7 @@ class Cleaned:
     has_unreadable: bool = False
 
 
-class Compaction:
+class CompactionPass:
     """One compaction of one channel. It changes nothing; the caller records its results.
 
     Attributes:
@@ -62,7 +62,7 @@ class Compaction:
     def __init__(
         self,
         leader: PchannelLeader,
-        pace: Pace,
+        pace: ArchivePace,
         vcid: int,
         policy: Policy,
         loaded: Mapping[tuple[int, int], memoryview],

@@ -12,9 +12,9 @@ from msgspec import structs
 from woodpecker.streaming.core.archive import MOST_SLICES
 from woodpecker.streaming.core.archive_records import Policy, Replacement, Slice
 from woodpecker.streaming.core.compaction import NEVER, Due, what_is_due
-from woodpecker.streaming.node.archive.compaction import Cleaned, Compaction, Damaged
+from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged
 from woodpecker.streaming.node.archive.merging import in_portions
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
 CHANNELS_A_TURN = 50
@@ -34,7 +34,7 @@ class _Job:
 class Compactor:
     """Compacts the channels of one leader. It must not run at the same time as merging."""
 
-    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+    def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         self._leader = leader
         self._pace = pace
 
@@ -69,7 +69,7 @@ class Compactor:
         self, job: _Job, loaded: Mapping[tuple[int, int], memoryview], output: _Output
     ) -> None:
         self._pace.start()
-        compaction = Compaction(self._leader, self._pace, job.vcid, job.policy, loaded)
+        compaction = CompactionPass(self._leader, self._pace, job.vcid, job.policy, loaded)
         try:
             async with aclosing(compaction.run(job.due)) as results:
                 async for cleaned in results:

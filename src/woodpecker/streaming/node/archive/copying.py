@@ -14,7 +14,7 @@ from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.offsets import delivered, newest_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
@@ -33,7 +33,7 @@ def copy_limit(leader: PchannelLeader, vcid: int) -> int:
 
 
 async def batches_of(
-    leader: PchannelLeader, pace: Pace, begin: int, end: int
+    leader: PchannelLeader, pace: ArchivePace, begin: int, end: int
 ) -> AsyncGenerator[list[LogBatch], None]:
     """Yield the batches that begin in a range of the log, a few at a time, and rest in between.
 
@@ -80,7 +80,7 @@ def _from_tail(tail: Tail, begin: int, end: int) -> list[LogBatch]:
 
 
 async def count_older(
-    leader: PchannelLeader, pace: Pace, vcids: Collection[int], begin: int
+    leader: PchannelLeader, pace: ArchivePace, vcids: Collection[int], begin: int
 ) -> dict[int, int]:
     """Return the next offset at ``begin`` of channels that are older than the counting of offsets.
 
@@ -132,7 +132,7 @@ class OpenTransactions:
     """
 
     def __init__(
-        self, leader: PchannelLeader, pace: Pace, follows: Callable[[int, int], bool]
+        self, leader: PchannelLeader, pace: ArchivePace, follows: Callable[[int, int], bool]
     ) -> None:
         self._follows = follows
         self._leader = leader

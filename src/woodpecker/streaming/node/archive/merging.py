@@ -13,7 +13,7 @@ from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
 from woodpecker.streaming.core.archive_records import Replacement, Slice
 from woodpecker.streaming.core.merging import is_worth_rewriting, merges_of, sharing_objects
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
 
@@ -33,7 +33,7 @@ class _Job:
 class Merger:
     """Carries out the rules of ``core/merging.py`` for one leader."""
 
-    def __init__(self, leader: PchannelLeader, pace: Pace) -> None:
+    def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         self._leader = leader
         self._pace = pace
         # For each channel, the slices in which nothing was left to merge.

@@ -49,7 +49,7 @@ class ArchiveBudget:
         self.level: KnownLevel | None = None
 
 
-class Pace:
+class ArchivePace:
     """Keeps one task to its share of the event loop's time.
 
     Call ``start`` after waiting for a store, and ``rest`` after at most a few milliseconds of work.

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.archive import copying
-from woodpecker.streaming.node.archive.pace import Pace
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -82,7 +82,9 @@ class _Channel:
 class Round:
     """Copies about one object's worth of messages towards a goal, which must be acknowledged."""
 
-    def __init__(self, leader: PchannelLeader, starts: Starts, pace: Pace, goal: Goal) -> None:
+    def __init__(
+        self, leader: PchannelLeader, starts: Starts, pace: ArchivePace, goal: Goal
+    ) -> None:
         self._leader = leader
         self._fold = leader.sequencer.fold
         self._starts = starts

@@ -76,7 +76,7 @@ class Queue:
     ``Refused``.
 
     Attributes:
-        state: for ``Worker``. Others use the methods.
+        state: for ``AttachedWorker``. Others use the methods.
         ended: why the queue is no longer served here, or None.
     """
 
@@ -91,7 +91,7 @@ class Queue:
         self._around = around
         self._leader = leader = around.leader
         self._end = leader.sequencer.acked_offset(vcid)
-        self._workers: dict[int, Worker] = {}
+        self._workers: dict[int, AttachedWorker] = {}
         self._attached = 0
         self._payloads: Payloads | None = None
         self._writer = ProgressWriter(leader, around.tasks, self._take_progress, self._written)
@@ -125,7 +125,7 @@ class Queue:
     def attach(
         self, on_messages: Callable[[Sequence[Handout]], None], on_end: Callable[[Refusal], None],
         *, is_kafka: bool = False, lock_ms: int = 0, max_deliveries: int = 0,
-    ) -> Worker:  # fmt: skip
+    ) -> AttachedWorker:  # fmt: skip
         """Add a worker without credit. Neither callback may raise.
 
         Args:
@@ -136,7 +136,7 @@ class Queue:
         """
         self._check()
         self._attached += 1
-        worker = Worker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
+        worker = AttachedWorker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
         terms = rules.WorkerTerms(
             needs_lock=is_kafka, lock_ms=lock_ms, max_deliveries=max_deliveries
         )
@@ -144,8 +144,8 @@ class Queue:
         self.state.attach(worker.number, terms)
         return worker
 
-    def remove(self, worker: Worker, why: Refusal) -> None:
-        """Take a worker out. ``Worker.detach`` calls this."""
+    def remove(self, worker: AttachedWorker, why: Refusal) -> None:
+        """Take a worker out. ``AttachedWorker.detach`` calls this."""
         worker.ended = why
         del self._workers[worker.number]
         self.state.detach(worker.number)
@@ -420,7 +420,7 @@ class Queue:
         self.run()
 
 
-class Worker:
+class AttachedWorker:
     """Holds a worker's credit and passes on what it says. ``Queue.attach`` creates it.
 
     Deliveries use credit up, and it never comes back by itself. A hung worker therefore stops
@@ -529,16 +529,16 @@ class Worker:
 
 
 def dispatch(
-    state: Deliveries, payloads: Payloads, workers: Mapping[int, Worker], *, end: int, room: int,
+    state: Deliveries, payloads: Payloads, workers: Mapping[int, AttachedWorker], *, end: int, room: int,
     now_ms: int,
-) -> dict[Worker, list[Handout]]:  # fmt: skip
+) -> dict[AttachedWorker, list[Handout]]:  # fmt: skip
     """Lock messages for the workers with credit, and start to read what is missing.
 
     Args:
         end: nothing from this offset on may be delivered yet.
         room: how many more messages may be taken in [C86].
     """
-    handouts: dict[Worker, list[Handout]] = {}
+    handouts: dict[AttachedWorker, list[Handout]] = {}
     backlog = state.ready.count + max(0, end - state.next_unread)
     share, start = rules.fair_share(backlog, len(state.credit)), 0
     is_starved = False
@@ -593,7 +593,7 @@ def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
     return True
 
 
-def _portion(worker: Worker, chunk: Chunk, offered: int, share: int) -> tuple[int, int]:
+def _portion(worker: AttachedWorker, chunk: Chunk, offered: int, share: int) -> tuple[int, int]:
     """Return how many of the offered messages a worker gets, and their cost in bytes."""
     if worker.is_kafka and chunk.record_batch is not None:
         # Kafka's clients are sent the whole batch for any part of it.

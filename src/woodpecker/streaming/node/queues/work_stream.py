@@ -20,7 +20,7 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.queues.chunks import Handout
-from woodpecker.streaming.node.queues.queue import Worker
+from woodpecker.streaming.node.queues.queue import AttachedWorker
 from woodpecker.streaming.node.read.consume_stream import room_problem
 from woodpecker.streaming.node.read.outgoing_batches import joined_columns
 from woodpecker.streaming.node.refusals import refusal_from
@@ -39,7 +39,7 @@ class _Seat:
     """The state of one worker on the stream."""
 
     number: int
-    worker: Worker
+    worker: AttachedWorker
     counted: tuple[int, str]  # the key under which quotas count it
     total: int = 0  # its newest Demand
     sent: int = 0  # messages since it joined

@@ -15,7 +15,7 @@ from woodpecker.streaming.core.values import EndForm, Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
-from woodpecker.streaming.node.read.consumer import Consumer
+from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.streaming.node.read.starts import begin_of
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.ports import Stream
@@ -34,7 +34,7 @@ class _Place:
 
     wish: frames.Subscribe
     counted: tuple[int, str]  # the key under which quotas count it
-    consumer: Consumer | None = None
+    consumer: ServedConsumer | None = None
     task: asyncio.Task[None] | None = None
     seat: int = 0  # its number in the leader's TailListeners
     credit: int = 0  # credit that arrived before it started
@@ -58,7 +58,7 @@ def room_problem(leader: PchannelLeader, on_stream: int) -> Refusal | None:
 class Consumption:
     """Serves one Consume stream, which carries any number of one client's consumers of a pchannel.
 
-    Each ``Consumer`` sends its own data. This class receives the client's frames and reports
+    Each ``ServedConsumer`` sends its own data. This class receives the client's frames and reports
     Progress: in one frame for all consumers at the tail, and separately for each one that lags.
     """
 
@@ -212,7 +212,7 @@ class Consumption:
         if self._places.get(wish.consumer) is not place:
             return
         place.task = None
-        consumer = place.consumer = Consumer(leader, self._outbox, wish, begin, self._ended)
+        consumer = place.consumer = ServedConsumer(leader, self._outbox, wish, begin, self._ended)
         started = frames.Started(
             consumer=wish.consumer, position=begin.position, tail=leader.position
         )
@@ -241,7 +241,7 @@ class Consumption:
         self._forget(number)
         self._outbox.put(frames.ConsumerEnded(consumer=number, position=place.position))
 
-    def _ended(self, consumer: Consumer) -> None:
+    def _ended(self, consumer: ServedConsumer) -> None:
         place = self._forget(consumer.number)
         self._leader.listeners.leave(consumer, place.seat)
 
@@ -282,7 +282,7 @@ class Consumption:
             if is_due or (is_idle and any(consumer.wants_ticks for consumer in consumers)):
                 self._tell()
 
-    def _check_stops(self, consumers: list[Consumer]) -> None:
+    def _check_stops(self, consumers: list[ServedConsumer]) -> None:
         signal = self._leader.signal()
         for consumer in consumers:
             if consumer.has_stop:
@@ -314,7 +314,7 @@ class Consumption:
             to_all = len(current) == len(begun)
             self._put_progress(position, tick, () if to_all else tuple(current))
 
-    def _tell_one(self, place: _Place, consumer: Consumer) -> None:
+    def _tell_one(self, place: _Place, consumer: ServedConsumer) -> None:
         position = consumer.progress()
         if position is not None and position != place.position:
             place.position = position

@@ -47,7 +47,7 @@ OUTBOX_BYTES = 1 << 20
 _DECIDED = (Visibility.COMMITTED, Visibility.ABORTED)
 
 
-class Consumer:
+class ServedConsumer:
     """Sends one channel's messages to one client, as far as the client's credit allows.
 
     It runs on one event loop and awaits only while it reads the log.
@@ -66,7 +66,7 @@ class Consumer:
         outbox: Outbox[frames.ConsumeDown],
         wish: frames.Subscribe,
         begin: Begin,
-        on_end: Callable[[Consumer], None],
+        on_end: Callable[[ServedConsumer], None],
     ) -> None:
         self.number = wish.consumer
         self.vcid = wish.vcid

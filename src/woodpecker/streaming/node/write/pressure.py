@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.streaming.core.rates import Load
+from woodpecker.streaming.core.rates import RateLoad
 from woodpecker.streaming.node.leader import PchannelLeader
 
 SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # the age of the oldest unacknowledged batch
@@ -14,16 +14,16 @@ SOFT_UNSAVED_BYTES, HARD_UNSAVED_BYTES = 256 << 20, 1 << 30
 UNSAVED_WINDOWS = 8
 
 
-def loads_of(leader: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[Load]:
+def loads_of(leader: PchannelLeader, uncheckpointed_bytes: int) -> Sequence[RateLoad]:
     """Return the current value and the limits of each source of backpressure."""
     queue = leader.settings.queue_bytes
     # The blocks of a wide window are no backlog.
     queued = leader.sequencer.queued_bytes - leader.borrowed_bytes
     age_s = (leader.sequencer.oldest_unacked_us or 0) / 1e6
     return (
-        Load(name="queue", value=queued, soft=queue * 0.75, hard=queue * 0.95),
-        Load(name="oldest unacknowledged", value=age_s, soft=SOFT_AGE_S, hard=HARD_AGE_S),
-        Load(
+        RateLoad(name="queue", value=queued, soft=queue * 0.75, hard=queue * 0.95),
+        RateLoad(name="oldest unacknowledged", value=age_s, soft=SOFT_AGE_S, hard=HARD_AGE_S),
+        RateLoad(
             name="uncheckpointed",
             value=uncheckpointed_bytes - UNSAVED_WINDOWS * leader.borrowed_bytes,
             soft=SOFT_UNSAVED_BYTES,

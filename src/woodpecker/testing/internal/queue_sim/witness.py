@@ -14,7 +14,7 @@ from unittest.mock import patch
 from woodpecker.streaming.core.queue_records import Disposition
 from woodpecker.streaming.core.spans import Range, Ranges
 from woodpecker.streaming.node.queues.chunks import Handout
-from woodpecker.streaming.node.queues.queue import Queue, Worker
+from woodpecker.streaming.node.queues.queue import AttachedWorker, Queue
 from woodpecker.testing.internal.queue_sim.jobs import Jobs
 from woodpecker.testing.internal.stream_sim.town import Town
 
@@ -24,7 +24,7 @@ SLACK_S = 0.005  # the engine counts in whole milliseconds
 class Claim(NamedTuple):
     """A worker's lock, or the delay of a nack if ``worker`` is None."""
 
-    worker: Worker | None
+    worker: AttachedWorker | None
     until_s: float
 
 
@@ -35,13 +35,18 @@ class Witness:
         self._town = town
         self._jobs = jobs
         self._claims: dict[tuple[Queue, int], dict[int, Claim]] = {}
-        self._lock_s: dict[Worker, float] = {}
+        self._lock_s: dict[AttachedWorker, float] = {}
         self._newest_terms: dict[int, int] = {}
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Watch all queues of this process."""
-        attach, settle, reclaim, detach = Queue.attach, Worker.settle, Worker.reclaim, Worker.detach
+        attach, settle, reclaim, detach = (
+            Queue.attach,
+            AttachedWorker.settle,
+            AttachedWorker.reclaim,
+            AttachedWorker.detach,
+        )
 
         def attaching(
             queue: Queue, on_messages: Callable[..., None], *args: Any, **more: Any
@@ -55,14 +60,14 @@ class Witness:
             return worker
 
         def settling(
-            worker: Worker, what: Disposition, ranges: Iterable[Range], **more: Any
+            worker: AttachedWorker, what: Disposition, ranges: Iterable[Range], **more: Any
         ) -> Any:
             ranges = tuple(ranges)
             refused = settle(worker, what, ranges, **more)
             self._settled(worker, what, _offsets(ranges, refused), more.get("delay_ms", 0) / 1000)
             return refused
 
-        def reclaiming(worker: Worker, generation: int, ranges: Iterable[Range]) -> Any:
+        def reclaiming(worker: AttachedWorker, generation: int, ranges: Iterable[Range]) -> Any:
             ranges = tuple(ranges)
             refused = reclaim(worker, generation, ranges)
             for offset in _offsets(ranges, refused):
@@ -70,7 +75,7 @@ class Witness:
                 self._lock(worker, offset)
             return refused
 
-        def detaching(worker: Worker) -> None:
+        def detaching(worker: AttachedWorker) -> None:
             claims = self._claims_at(worker.queue)
             for offset in [at for at, claim in claims.items() if claim.worker is worker]:
                 del claims[offset]
@@ -78,20 +83,20 @@ class Witness:
 
         with (
             patch.object(Queue, "attach", attaching),
-            patch.multiple(Worker, settle=settling, reclaim=reclaiming, detach=detaching),
+            patch.multiple(AttachedWorker, settle=settling, reclaim=reclaiming, detach=detaching),
         ):
             yield
 
     def _claims_at(self, queue: Queue) -> dict[int, Claim]:
         return self._claims.setdefault((queue, queue.generation), {})
 
-    def _attached(self, worker: Worker, lock_ms: int) -> None:
+    def _attached(self, worker: AttachedWorker, lock_ms: int) -> None:
         queue = worker.queue
         self._lock_s[worker] = (lock_ms or queue.settings.ack_wait_ms) / 1000
         newest = self._newest_terms.get(queue.vcid, 0)
         self._newest_terms[queue.vcid] = max(newest, _term(queue))
 
-    def _handed_out(self, worker: Worker, handouts: Sequence[Handout]) -> None:
+    def _handed_out(self, worker: AttachedWorker, handouts: Sequence[Handout]) -> None:
         queue, town = worker.queue, self._town
         jobs, term = self._jobs[queue.name], _term(queue)
         is_newest = term == self._newest_terms[queue.vcid]
@@ -109,7 +114,7 @@ class Witness:
                 job.deliveries = max(job.deliveries, handout.deliveries)
                 self._lock(worker, offset, is_new=True)
 
-    def _lock(self, worker: Worker, offset: int, *, is_new: bool = False) -> None:
+    def _lock(self, worker: AttachedWorker, offset: int, *, is_new: bool = False) -> None:
         claims, now_s = self._claims_at(worker.queue), self._town.loop.time()
         claim = claims.get(offset)
         is_in_force = claim is not None and claim.until_s > now_s + SLACK_S
@@ -120,7 +125,9 @@ class Witness:
         if is_new or not is_in_force:
             claims[offset] = Claim(worker, now_s + self._lock_s[worker])
 
-    def _settled(self, worker: Worker, what: Disposition, offsets: list[int], for_s: float) -> None:
+    def _settled(
+        self, worker: AttachedWorker, what: Disposition, offsets: list[int], for_s: float
+    ) -> None:
         claims, now_s = self._claims_at(worker.queue), self._town.loop.time()
         for offset in offsets:
             self._town.say(_name(worker.queue, offset), f"accepts {what}")

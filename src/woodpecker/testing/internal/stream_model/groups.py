@@ -17,11 +17,11 @@ from woodpecker.kafka.groups.values import (
     Beat,
     Effect,
     Event,
-    Group,
     Join,
     Joined,
     Leave,
-    Member,
+    LiveGroup,
+    LiveMember,
     Phase,
     Record,
     Reply,
@@ -59,8 +59,8 @@ class Client(NamedTuple):
 class Frozen(NamedTuple):
     """A group with values that can be hashed: its own members and pending ids are empty; times count from now."""
 
-    group: Group
-    members: tuple[Member, ...]
+    group: LiveGroup
+    members: tuple[LiveMember, ...]
     pending: tuple[tuple[str, float], ...]
 
 
@@ -76,7 +76,7 @@ class State(NamedTuple):
     leaves: int
 
 
-def freeze(group: Group, now_ms: float = 0.0) -> Frozen:
+def freeze(group: LiveGroup, now_ms: float = 0.0) -> Frozen:
     members = tuple(
         replace(one, dead_ms=max(one.dead_ms - now_ms, 0.0)) for one in group.members.values()
     )
@@ -87,7 +87,7 @@ def freeze(group: Group, now_ms: float = 0.0) -> Frozen:
     return Frozen(rest, members, pending)
 
 
-def thaw(frozen: Frozen) -> Group:
+def thaw(frozen: Frozen) -> LiveGroup:
     members = {one.id: one for one in frozen.members}
     return replace(frozen.group, members=members, pending=dict(frozen.pending))
 
@@ -96,21 +96,21 @@ def thaw(frozen: Frozen) -> Group:
 class Rules:
     """What a mutant may replace."""
 
-    step: Callable[..., tuple[Group, Sequence[Effect]]] = step
-    restored: Callable[[Generation | None, float], Group] = restored
+    step: Callable[..., tuple[LiveGroup, Sequence[Effect]]] = step
+    restored: Callable[[Generation | None, float], LiveGroup] = restored
     may_commit: Callable[..., Error] = may_commit
 
 
 RULES = Rules()
 
 
-def answers_first(group: Group, event: Event, now_ms: float, **more: int) -> Any:
+def answers_first(group: LiveGroup, event: Event, now_ms: float, **more: int) -> Any:
     """Mutant: clients hear of a generation before it is durable."""
     group, effects = step(group, event, now_ms, **more)
     return group, sorted(effects, key=lambda effect: isinstance(effect, Record))
 
 
-def leaves_unseen(group: Group, event: Event, now_ms: float, **more: int) -> Any:
+def leaves_unseen(group: LiveGroup, event: Event, now_ms: float, **more: int) -> Any:
     """Mutant: nobody looks whether a join is complete when a member leaves."""
     after, effects = step(group, event, now_ms, **more)
     if isinstance(event, Leave) and group.phase is Phase.JOINING and event.member in group.members:
@@ -119,7 +119,7 @@ def leaves_unseen(group: Group, event: Event, now_ms: float, **more: int) -> Any
     return after, effects
 
 
-def any_generation(group: Group, member: str, instance: str, generation: int) -> Error:
+def any_generation(group: LiveGroup, member: str, instance: str, generation: int) -> Error:
     """Mutant: a member may commit whatever generation it speaks of."""
     known = max(generation, group.generation)
     return may_commit(group, member, instance, known)
@@ -148,7 +148,9 @@ class GroupModel:
     def starts(self) -> list[State]:
         setup = self.setup
         clients = (Client(),) * setup.clients
-        return [State(freeze(Group()), None, clients, 0, setup.deaths, setup.crashes, setup.leaves)]
+        return [
+            State(freeze(LiveGroup()), None, clients, 0, setup.deaths, setup.crashes, setup.leaves)
+        ]
 
     def canonical(self, state: State) -> State:
         """Only the order of ids and generations matters: else there would be no end of them."""

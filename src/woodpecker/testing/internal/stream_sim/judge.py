@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from woodpecker import Client, Log
 from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown, OutOfRange, Unavailable
-from woodpecker.kafka.ports import Refused
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor
@@ -143,7 +143,7 @@ class Judge:
             while self._town.loop.time() < until_s:
                 try:
                     begin, payloads = await read_all(line, book.name)
-                except (Refused, TimeoutError) as error:
+                except (KafkaRefusal, TimeoutError) as error:
                     self._town.say("judge", f"{book.name} cannot be read by offset: {error!r}")
                     await asyncio.sleep(AGAIN_S)
                 else:

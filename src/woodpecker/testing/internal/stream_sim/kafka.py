@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.topics import ChannelTopics
-from woodpecker.kafka.ports import Connection, Fetched, NewBatch, Refused
+from woodpecker.kafka.ports import Connection, Fetched, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.groups import Committed
@@ -39,14 +39,14 @@ class Line:
         self._topics = ChannelTopics(client._env)  # noqa: SLF001  as the broker has it
 
     async def leader(self, topic: str) -> tuple[str, int]:
-        """Node and vcid of partition 0. Raises: Refused."""
+        """Node and vcid of partition 0. Raises: KafkaRefusal."""
         found = await self._topics.find([topic])
         if not found:
-            raise Refused(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
         return found[0].partitions[0].leader, found[0].partitions[0].vcid
 
     async def call(self, node: str, work: Callable[[Side], Awaitable[T]]) -> T:
-        """Let a node do it. Raises: Refused; TimeoutError: nobody knows whether it was done."""
+        """Let a node do it. Raises: KafkaRefusal; TimeoutError: nobody knows whether it was done."""
         town = self._town
         there = [  # more than one: who was stopped for long may lead while its successor waits
             machine
@@ -56,21 +56,21 @@ class Line:
             and not machine.has_ended
         ]
         if not there:
-            raise Refused(Error.NOT_LEADER_OR_FOLLOWER, f"{node or 'nobody'} does not answer")
+            raise KafkaRefusal(Error.NOT_LEADER_OR_FOLLOWER, f"{node or 'nobody'} does not answer")
         server = self._machine.rng.choice(there)
         side = town.sides[server.name]
 
-        async def answered() -> T | Refused:
+        async def answered() -> T | KafkaRefusal:
             try:
                 return await work(side)
-            except Refused as refused:
+            except KafkaRefusal as refused:
                 return refused
 
         await asyncio.sleep(self._machine.rng.random() * 0.01)
         task = server.process.start(answered(), f"answers {self._machine.name}")
         async with asyncio.timeout(CALL_S):
             found = await asyncio.shield(task)
-        if isinstance(found, Refused):
+        if isinstance(found, KafkaRefusal):
             raise found
         return found
 
@@ -166,7 +166,7 @@ class KafkaProducerUser:
                 return await asyncio.gather(*written, return_exceptions=True)
 
             answers = await line.call(node, produce)
-        except (Refused, TimeoutError) as error:
+        except (KafkaRefusal, TimeoutError) as error:
             self._connections.pop(node, None)  # it is broken: there will be another one
             self._town.coverage[f"kafka producer waits: {type(error).__name__}"] += 1
             await asyncio.sleep(AGAIN_S)
@@ -181,7 +181,7 @@ class KafkaProducerUser:
             batch.sent.outcome, batch.sent.offset = "ack", answer
             self._waiting.remove(batch)
             self._town.coverage["kafka batch acknowledged"] += 1
-        elif not isinstance(answer, Refused):
+        elif not isinstance(answer, KafkaRefusal):
             raise answer
         elif answer.reason is Error.OUT_OF_ORDER_SEQUENCE_NUMBER and batch is not self._waiting[0]:
             self._town.coverage["kafka batch behind a gap"] += 1
@@ -210,20 +210,20 @@ class KafkaReaderUser:
             while not self._machine.is_over:
                 try:
                     at = await self._begin(line) if at < 0 else await self._go_on(line, at)
-                except Refused as refused:
+                except KafkaRefusal as refused:
                     at = await self._refused(line, at, refused)
                 except TimeoutError:
                     self._town.coverage["kafka reader waits"] += 1
                 await asyncio.sleep(self._machine.rng.random() * AGAIN_S)
 
-    async def _refused(self, line: Line, at: int, refused: Refused) -> int:
+    async def _refused(self, line: Line, at: int, refused: KafkaRefusal) -> int:
         self._town.coverage[f"kafka reader refused: {refused.reason.name}"] += 1
         if refused.reason is Error.OFFSET_OUT_OF_RANGE:
             if self._town.plan.retention_age_s is None:
                 self._town.fail("S17", f"{self._machine.name} at {at}: {refused}")
             try:
                 return (await line.ends(self._book.name))[0]
-            except (Refused, TimeoutError):
+            except (KafkaRefusal, TimeoutError):
                 return at
         if refused.reason not in AGAIN:
             text = f"{self._machine.name} at {at}: {refused.reason.name}, {refused}"
@@ -284,7 +284,7 @@ def records_of(fetched: Fetched, at: int) -> list[tuple[int, bytes]]:
 
 
 async def read_all(line: Line, topic: str) -> tuple[int, list[bytes]]:
-    """First offset that is kept, and all payloads from there on. Raises: Refused, TimeoutError."""
+    """First offset that is kept, and all payloads from there on. Raises: KafkaRefusal, TimeoutError."""
     begin, end = await line.ends(topic)
     found: list[bytes] = []
     while begin + len(found) < end:

@@ -21,7 +21,7 @@ from woodpecker.streaming.client.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.core import admission, assembly, broadcasts, orders
-from woodpecker.streaming.core.access import Verdict
+from woodpecker.streaming.core.access import AccessVerdict
 from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
@@ -328,4 +328,4 @@ def stream_rights_are_for_ever() -> Patches:
 
 @mutant("rights are asked for", STREAM)
 def stream_rights_are_not_asked_for() -> Patches:
-    return [(authorizer, "may", lambda *_: Verdict.YES)]
+    return [(authorizer, "may", lambda *_: AccessVerdict.YES)]

@@ -18,9 +18,9 @@ from woodpecker.core.replica import (
     FenceMark,
     Identity,
     Replica,
+    ReplicaVerdict,
     Target,
     Tip,
-    Verdict,
     Vote,
 )
 from woodpecker.testing.internal.model.quorum.node import tip
@@ -36,11 +36,13 @@ def takes_anything(
 ) -> Decision:
     """A block that leaves a gap is accepted."""
     decision = node.on_append(me, floor, copy, target, block)
-    if decision.verdict is not Verdict.GAP:
+    if decision.verdict is not ReplicaVerdict.GAP:
         return decision
     copy = copy or Replica(incarnation=target.incarnation, epoch=target.epoch)
     last = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-    return Decision(verdict=Verdict.STORE, replica=replace(copy, queued=last), last=block.number)
+    return Decision(
+        verdict=ReplicaVerdict.STORE, replica=replace(copy, queued=last), last=block.number
+    )
 
 
 def takes_though_cut(
@@ -66,8 +68,8 @@ def answers_repaired(
 ) -> Decision:
     """A fenced copy still answers the writer for blocks that it has: repaired ones as well."""
     decision = node.on_append(me, floor, copy, target, block)
-    if decision.verdict is Verdict.FENCED and copy is not None and block.number <= copy.last:
-        return replace(decision, verdict=Verdict.WAIT)
+    if decision.verdict is ReplicaVerdict.FENCED and copy is not None and block.number <= copy.last:
+        return replace(decision, verdict=ReplicaVerdict.WAIT)
     return decision
 
 
@@ -87,7 +89,7 @@ def fences_only_what_it_has(
     """A fence of a segment never seen leaves nothing behind."""
     if copy is None and target.incarnation == me.incarnation and target.segment_id >= floor:
         empty = Replica(incarnation=target.incarnation, epoch=target.epoch, is_fence_synced=True)
-        return Decision(verdict=Verdict.WAIT, replica=empty)
+        return Decision(verdict=ReplicaVerdict.WAIT, replica=empty)
     return node.on_fence(me, floor, copy, target, fence)
 
 
@@ -96,10 +98,10 @@ def asks_without_fencing(
 ) -> Decision:
     """The recoverer's question leaves the copy as it is."""
     decision = node.on_fence(me, floor, copy, target, fence)
-    if decision.verdict not in (Verdict.STORE, Verdict.WAIT):
+    if decision.verdict not in (ReplicaVerdict.STORE, ReplicaVerdict.WAIT):
         return decision
     empty = Replica(incarnation=target.incarnation, epoch=target.epoch)
-    return Decision(verdict=Verdict.WAIT, replica=copy or empty)
+    return Decision(verdict=ReplicaVerdict.WAIT, replica=copy or empty)
 
 
 def has_what_is_synced(copy: Replica) -> bool:

@@ -19,9 +19,9 @@ from woodpecker.core.replica import (
     FenceMark,
     Identity,
     Replica,
+    ReplicaVerdict,
     Target,
     Tip,
-    Verdict,
     Vote,
     on_lac,
     on_synced,
@@ -102,11 +102,11 @@ class Nodes:
     def append(self, node: Node, number: int) -> Answer:
         """Block ``number`` from the writer, perhaps late, perhaps again."""
         decision = self.asked(node, number)
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             stored = self._stored(node, decision, Record("block", number))
             at_once = self._rules.acks_before_sync
             return stored._replace(acked=number) if at_once else stored
-        if decision.verdict is Verdict.WAIT:
+        if decision.verdict is ReplicaVerdict.WAIT:
             assert node.copy is not None
             if self._rules.answers_repeated(node.copy, number):
                 return Answer(node, number)
@@ -116,14 +116,14 @@ class Nodes:
         """Block ``number`` from a recoverer that found the end ``end``."""
         rules = self._rules
         decision = rules.on_repair(node.me, node.floor, node.copy, TARGET, block(number), end)
-        if decision.verdict is Verdict.STORE:
+        if decision.verdict is ReplicaVerdict.STORE:
             return self._stored(node, decision, Record("repair", number)).node
         return node
 
     def fence(self, node: Node) -> Node:
         """A recoverer's question."""
         decision = self._rules.on_fence(node.me, node.floor, node.copy, TARGET, FENCE)
-        if decision.verdict is not Verdict.STORE:
+        if decision.verdict is not ReplicaVerdict.STORE:
             return node
         if self._rules.journals_fences:
             return self._stored(node, decision, Record("fence")).node
@@ -225,7 +225,11 @@ class Nodes:
         """The answer to a fence, if it may be sent now, of a node that was told ``lac``."""
         decision = self._rules.on_fence(node.me, node.floor, node.copy, TARGET, FENCE)
         copy = decision.replica
-        if decision.verdict is not Verdict.WAIT or copy is None or not self._rules.is_voting(copy):
+        if (
+            decision.verdict is not ReplicaVerdict.WAIT
+            or copy is None
+            or not self._rules.is_voting(copy)
+        ):
             return None
         return self._rules.vote(node.me, on_lac(copy, lac))
 
@@ -234,7 +238,7 @@ class Nodes:
         rules = self._rules
         decision = rules.on_repair(node.me, node.floor, node.copy, TARGET, block(end), end)
         return (
-            decision.verdict is Verdict.WAIT
+            decision.verdict is ReplicaVerdict.WAIT
             and node.copy is not None
             and rules.has_repaired(node.copy, end)
         )

@@ -17,15 +17,15 @@ from woodpecker.core.quorum_append import (
     Stopped,
     Submit,
 )
-from woodpecker.core.replica import Verdict
+from woodpecker.core.replica import ReplicaVerdict
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.model.quorum.manifest import WRITER, Manifests
 from woodpecker.testing.internal.model.quorum.node import Nodes
 from woodpecker.testing.internal.model.quorum.rules import Rules, Setup
 from woodpecker.testing.internal.model.quorum.state import Member, World
 
-STOPPED = (Verdict.FENCED, Verdict.GONE)
-LOST = (Verdict.FOREIGN, Verdict.RETIRED)
+STOPPED = (ReplicaVerdict.FENCED, ReplicaVerdict.GONE)
+LOST = (ReplicaVerdict.FOREIGN, ReplicaVerdict.RETIRED)
 
 
 class Link(NamedTuple):
@@ -37,7 +37,7 @@ class Link(NamedTuple):
     told: int
     acked: int
     is_lost: bool
-    verdicts: tuple[Verdict, ...]
+    verdicts: tuple[ReplicaVerdict, ...]
 
 
 Links = tuple[Link, ...]
@@ -88,7 +88,7 @@ class WriterMoves:
                 move = (index, "hears ack", number)
                 yield self._stepped(world, links, move, Acked(member=index, number=number))
             heard = link.verdicts[: world.sent + 1]
-            if Verdict.MISMATCH in heard:
+            if ReplicaVerdict.MISMATCH in heard:
                 raise Broken("a member contradicts its writer", move=(index, "mismatch"))
             if link.is_lost:
                 continue
