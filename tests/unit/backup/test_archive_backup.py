@@ -34,7 +34,7 @@ async def archived(cluster, producing):
 def delete_other_during_the_copy(monkeypatch, member):
     async def delete():
         if OTHER in member.leader.sequencer.fold.vchannels:
-            member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+            member.leader.sequencer.write_entry(Delete(), vcid=OTHER)
             await asyncio.sleep(SETTLE_S)
 
     during(monkeypatch, export._Export, "_write_segments", after=delete)
@@ -78,7 +78,7 @@ async def test_a_restored_store_archives_and_frees_without_touching_the_original
         original = await objects_of(cluster)
         async with restored(tmp_path) as (copy, new):
             last = await (await produce(copy, new, "b")).put(b"new")
-            new.leader.sequencer.write_control(Delete(), vcid=OTHER)
+            new.leader.sequencer.write_entry(Delete(), vcid=OTHER)
             await asyncio.sleep(600)
             assert await copy.log.earliest() > last.seq
             assert await objects_of(copy) == named_by(new)

@@ -29,7 +29,7 @@ class Transactions:
             sequence=session.results[-1].next_sequence if session else 0,
             transactional_id=f"id-{producer}", number=txn.number if txn else fold.last_tick,
         )  # fmt: skip
-        meta = self.leader.sequencer.write_control(body, vcid=self.vcid, payload=data)
+        meta = self.leader.sequencer.write_entry(body, vcid=self.vcid, payload=data)
         await self.leader.written(meta)
         return meta
 
@@ -37,7 +37,7 @@ class Transactions:
         fold = self.leader.sequencer.fold
         number = fold.open_txns.of(self.vcid, producer).number
         marker = marker_for(fold, self.vcid, producer, number, is_commit=is_commit)
-        return self.leader.sequencer.write_control(marker, vcid=self.vcid)
+        return self.leader.sequencer.write_entry(marker, vcid=self.vcid)
 
     async def commit(self, producer):
         await self.leader.written(self.sequence_marker(producer, True))

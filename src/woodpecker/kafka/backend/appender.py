@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
@@ -24,7 +23,7 @@ from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_participant import number_of_write
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
-from woodpecker.streaming.node.sequencer import ClockReading, refusal_of
+from woodpecker.streaming.node.sequencer import ClockReading
 
 LATER_MS = 100
 # Batches wait this long for a log that has no space, for example on a full disk. After that they
@@ -210,19 +209,14 @@ class BatchAppender:
         leader, sequencer = self._leader, self._leader.sequencer
         answer = partial(self._answer, sent, now)
         try:
-            meta = sequencer.write_control(
+            meta = leader.write_record(
                 records, vcid=sent.vcid, payload=sent.batch.data, answer=answer, now=now
             )
-        except WoodpeckerError as error:
-            if isinstance(error, NotWritten) and sequencer.ended is None:
-                if self._may_wait_for_space(now.monotonic_us / 1000):
-                    return False
-                refusal = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
-            elif isinstance(error, InvalidRequest):
-                refusal = Refusal(kind=ErrorCode.INVALID, message=str(error))
-            else:
-                refusal = refusal_of(error)
-            self._refuse(sent, refusal)
+        except refusals.Refused as error:
+            is_full = error.refusal.kind is ErrorCode.LATER
+            if is_full and self._may_wait_for_space(now.monotonic_us / 1000):
+                return False
+            self._refuse(sent, error.refusal)
             return True
         sent.offset, self._full_since_ms = meta.column.offset, None
         if sent.connection.refused:

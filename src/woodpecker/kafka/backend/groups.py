@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 
-from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
@@ -34,7 +34,6 @@ from woodpecker.streaming.core.txn_records import in_parts
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
-from woodpecker.streaming.node.sequencer import refusal_of
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
 
@@ -173,21 +172,13 @@ class LedGroupLog:
     async def _submit(
         self, bodies: Sequence[Commit | Rebalance | Forget | MemberRecord | ShareRecord]
     ) -> None:
-        leader = self.leader
-        answers: list[asyncio.Future[Refusal | None]] = []
+        # A client that disconnects cancels the wait, but the sequencer still reports the outcomes.
+        outcomes: asyncio.Queue[Refusal | None] = asyncio.Queue()
         try:
-            for body in bodies:
-                done: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
-                leader.sequencer.write_control(body, answer=done.set_result)
-                answers.append(done)
-        except InvalidRequest as error:
-            raise KafkaRefusal(Error.INVALID_REQUEST, str(error)) from error
-        except WoodpeckerError as error:
-            if isinstance(error, NotWritten) and leader.sequencer.ended is None:
-                raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, str(error)) from error  # no room
-            raise refused(refusal_of(error)) from error
-        # A client that disconnects cancels this wait, but the sequencer still sets the results.
-        for refusal in [await asyncio.shield(done) for done in answers]:
+            self.leader.write_records(bodies, answer=outcomes.put_nowait)
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
+        for refusal in [await outcomes.get() for _ in bodies]:
             if refusal is not None:
                 raise refused(refusal)
 
@@ -204,11 +195,6 @@ class LedGroupLog:
         if leader.sequencer.fold.counted_from < 0:
             text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable consumer groups"
             raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
-        if leader.pressure.control_room_bytes <= 0:
-            raise KafkaRefusal(
-                Error.LEADER_NOT_AVAILABLE,
-                f"the log of {leader.name} is not accepting writes at the moment",
-            )
 
     async def _settled(self) -> None:
         try:

@@ -259,7 +259,7 @@ class LedPartition:
         if before <= await self._locator.start():
             return await self._locator.start()
         seq = await self._locator.seq_of(before)
-        meta = self._leader.sequencer.write_control(Cut(before=seq, offset=before), vcid=self.vcid)
+        meta = self._leader.sequencer.write_entry(Cut(before=seq, offset=before), vcid=self.vcid)
         await self._leader.written(meta)
         return await self._locator.start()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -11,7 +12,7 @@ from typing import Protocol
 from woodpecker import Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.client.writer import growth_of
-from woodpecker.errors import NotWritten, OutOfRange, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotWritten, OutOfRange, WoodpeckerError
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.runtime import Runtime
@@ -21,6 +22,7 @@ from woodpecker.streaming.core.admission import Pressure
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,
+    Body,
     Close,
     Data,
     Limit,
@@ -50,7 +52,7 @@ from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
-from woodpecker.streaming.node.sequencer import ClockReading, Sequencer, moved
+from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
@@ -59,6 +61,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 _ROOMY_BYTES = 1 << 62
 _NAP_MS = 100.0
+RETRY_FULL_MS = 500  # when to try again after a log had no room
 LOOK_AT_LEVEL_MS = 1_000.0
 LOOK_AT_OWNER_MS = 10_000
 
@@ -180,7 +183,7 @@ class PchannelLeader:
         """
         limits = TableLimits(sessions=self.settings.sessions_per_pchannel)
         body = Term(incarnation=self.context.incarnation, features=self._level, limits=limits)
-        await self.written(self.sequencer.write_control(body, term=self.term))
+        await self.written(self.sequencer.write_entry(body, term=self.term))
 
     async def follow_level(self) -> None:
         """Write a new term record if the store's feature level was raised after this leader began.
@@ -213,7 +216,7 @@ class PchannelLeader:
         Raises: the error that ended the writer.
         """
         self.stop_admitting("this owner leaves")
-        await self.written(self.sequencer.write_control(Close()))
+        await self.written(self.sequencer.write_entry(Close()))
 
     async def written(self, meta: BatchMeta) -> None:
         """Wait until the batch ``meta`` and all earlier batches are acknowledged.
@@ -267,6 +270,61 @@ class PchannelLeader:
         """The approximate size of the messages that this leader holds in memory."""
         read_bytes = self.runs.size_bytes + self.slices.size_bytes
         return self.tail.size_bytes + read_bytes + self.sequencer.queued_bytes
+
+    # --- writing records ---
+
+    def write_record(
+        self,
+        body: Body,
+        *,
+        vcid: int = 0,
+        payload: bytes = b"",
+        answer: Answer | None = None,
+        now: ClockReading | None = None,
+    ) -> BatchMeta:
+        """Apply a record to the fold and queue it for the log, without awaiting anything [C5].
+
+        A record may use the part of the queue that is closed to messages, and quotas do not apply
+        to it. So consumers can drain a channel whose producers are held back.
+
+        Args:
+            answer: is called when the record is durable or has failed.
+
+        Raises:
+            Refused: MOVED if the leader has stopped; LATER if the queue or the log is full; INVALID
+                if the record is too large; UNKNOWN if it may have been written.
+        """
+        self._check_writable()
+        try:
+            return self.sequencer.write_entry(
+                body, vcid=vcid, payload=payload, answer=answer, now=now
+            )
+        except WoodpeckerError as error:
+            raise Refused(self._refusal_of_write(error)) from error
+
+    def write_records(self, bodies: Iterable[Body], *, answer: Answer | None = None) -> None:
+        """Do the same as ``write_record`` for records that a full queue must not separate."""
+        self._check_writable()
+        try:
+            for body in bodies:
+                self.sequencer.write_entry(body, answer=answer)
+        except WoodpeckerError as error:
+            raise Refused(self._refusal_of_write(error)) from error
+
+    def _check_writable(self) -> None:
+        if (refusal := self.refusal) is not None:
+            raise Refused(refusal)
+        if self.sequencer.queued_bytes >= self.queue_max_bytes + self.settings.control_bytes:
+            text = f"the log of {self.name} is not accepting writes at the moment"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=RETRY_FULL_MS))
+
+    def _refusal_of_write(self, error: WoodpeckerError) -> Refusal:
+        if isinstance(error, InvalidRequest):
+            return Refusal(kind=ErrorCode.INVALID, message=str(error))
+        # A log that has no space refuses the record and stays open.
+        if isinstance(error, NotWritten) and self.sequencer.ended is None:
+            return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=RETRY_FULL_MS)
+        return refusal_of(error)
 
     # --- connected streams ---
 
@@ -442,7 +500,7 @@ class PchannelLeader:
 
     def _write_limit(self) -> None:
         try:
-            self.sequencer.write_control(Limit(), step_us=self._steps.step_us)
+            self.sequencer.write_entry(Limit(), step_us=self._steps.step_us)
             self.counts.add(Counter.STREAM_SIGNALS, persisted="yes")
         except WoodpeckerError:
             # The sequencer has ended or has no room. The next call tries again.

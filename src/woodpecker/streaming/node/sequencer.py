@@ -192,11 +192,16 @@ class Sequencer:
         meta = data_meta(self.fold, admit, tick=tick, limit=limit)
         return self._submit(meta, messages or NOTHING, size_bytes, answer, headers, now)
 
-    def write_control(
+    def write_entry(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
         term: int = 0, step_us: int = 0, now: ClockReading | None = None,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence a control batch of one entry. Raises: the same errors as ``write``."""
+        """Sequence a batch of one entry, which is a record of the leader or a Kafka record batch.
+
+        Code that serves a request calls ``PchannelLeader.write_record`` instead.
+
+        Raises: the same errors as ``write``.
+        """
         now = now or self.read_clock()
         tick = self.ticks.first(now.clock_us)
         if isinstance(body, Close):
@@ -234,7 +239,7 @@ class Sequencer:
         """
         tick = self.ticks.unpersisted(self.clock_us)
         if tick is None and not self.ticks.is_closed:
-            self.write_control(Limit())
+            self.write_entry(Limit())
             tick = self.ticks.unpersisted(self.clock_us)
         if tick is not None:
             self.ticks = self.ticks.took(tick)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from woodpecker import Log
 from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.cursor_positions import CursorPositions
@@ -16,7 +18,7 @@ from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
-from woodpecker.streaming.node.sequencer import Sequencer
+from woodpecker.streaming.node.sequencer import Answer, Sequencer
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.settings import StreamSettings
 
@@ -43,6 +45,22 @@ class Serving(Protocol):
     @property
     def position(self) -> Position:
         """The position below which everything is acknowledged."""
+
+    @property
+    def refusal(self) -> Refusal | None:
+        """The reason why the leader admits nothing, or None while it is serving."""
+
+    async def has_level(self, level: int) -> bool:
+        """Return whether this log may hold records of a feature level."""
+
+    async def settled(self) -> None:
+        """Wait until everything sequenced so far is acknowledged. Raises: Refused."""
+
+    def write_record(self, body: Body, *, vcid: int = 0, answer: Answer | None = None) -> BatchMeta:
+        """Apply a record to the fold and queue it for the log. Raises: Refused."""
+
+    def write_records(self, bodies: Iterable[Body], *, answer: Answer | None = None) -> None:
+        """Do the same for records that a full queue must not separate. Raises: Refused."""
 
     async def prove(self) -> None:
         """Confirm that the leader owned the log at some moment after the call. Raises: Refused."""

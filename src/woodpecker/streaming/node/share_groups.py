@@ -6,7 +6,6 @@ from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.queues.progress import write_record
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.requests import ConfigureShareGroup, ShareGroupSettings
 
@@ -25,7 +24,7 @@ async def configure_share_group(
         groups = leader.sequencer.fold.share_groups
         if request.settings and (text := room_problem(groups, request.group, has_topics=False)):
             raise invalid(text)
-        write_record(leader, SetShareSettings(group=request.group, changes=changes))
+        leader.write_record(SetShareSettings(group=request.group, changes=changes))
     group = leader.sequencer.fold.share_groups.get(request.group, ShareGroup())
     await leader.settled()
     await leader.prove()

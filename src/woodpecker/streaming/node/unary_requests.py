@@ -170,7 +170,7 @@ async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> Batc
         InvalidRequest: the request does not fit into a record.
     """
     try:
-        meta = leader.sequencer.write_control(write.body, vcid=write.vcid, payload=payload)
+        meta = leader.sequencer.write_entry(write.body, vcid=write.vcid, payload=payload)
         leader.timers.decided()
         if isinstance(write.body, Broadcast):
             leader.context.quotas.wrote(

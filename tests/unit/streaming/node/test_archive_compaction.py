@@ -52,7 +52,7 @@ class Topic:
     async def set_policy(self, vcid=VCID, **fields):
         policy = Policy(**{"compact": True, "min_dirty_ratio": 0.0} | fields)
         leader = self.member.leader
-        await leader.written(leader.sequencer.write_control(SetPolicy(policy=policy), vcid=vcid))
+        await leader.written(leader.sequencer.write_entry(SetPolicy(policy=policy), vcid=vcid))
 
     async def native(self, *pairs, **fields):
         await self.producing.put(
@@ -219,7 +219,7 @@ async def test_a_change_while_the_object_is_written_is_respected(monkeypatch, me
             await topic.set_policy(compact=False)
         else:
             trim = Trim(before=topic.archive.slices[0].end_seq)
-            topic.member.leader.sequencer.write_control(trim, vcid=VCID)
+            topic.member.leader.sequencer.write_entry(trim, vcid=VCID)
         await write(store, new)
 
     async with a_topic() as topic:

@@ -45,7 +45,7 @@ async def test_a_subscription_that_is_created_while_a_cut_is_decided_holds_its_m
         if is_copied:
             await copied(member)
         policy = SetPolicy(policy=Policy(retention_bytes=70_000))
-        member.leader.sequencer.write_control(policy, vcid=VCID)
+        member.leader.sequencer.write_entry(policy, vcid=VCID)
         await asyncio.sleep(10)
         assert start_of(member)[0] <= created[0].done.seq
         assert len(await archived(member)) == 4
@@ -55,7 +55,7 @@ async def test_a_subscription_that_is_created_while_a_cut_is_decided_holds_its_m
 async def test_an_idle_subscription_that_holds_expired_messages_costs_no_request():
     quick = {"checkpoint_age_ms": 2_000, "free_interval_ms": 1_000, "free_patience_ms": 0}
     async with shared_log(**quick) as (_, member, producing):
-        member.leader.sequencer.write_control(Keep(retention_age_s=5), vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=5), vcid=VCID)
         await subscribe(member)
         await producing.put(b"held")
         await asyncio.sleep(30)

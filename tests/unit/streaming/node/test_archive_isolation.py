@@ -53,7 +53,7 @@ async def test_a_trim_into_an_open_transaction_lets_go_of_the_log_and_keeps_the_
         await txns.write(1, b"0")
         kept = await txns.write(1, b"1")
         await producing.put(b"2")
-        member.leader.sequencer.write_control(Trim(before=kept.seq), vcid=VCID)
+        member.leader.sequencer.write_entry(Trim(before=kept.seq), vcid=VCID)
         assert await after_rounds(member) == ([], 1, 0)
         assert archive.needed_from(member.leader.sequencer.fold) == kept.seq
         await txns.abort(1)
@@ -64,7 +64,7 @@ async def test_a_trim_into_an_open_transaction_lets_go_of_the_log_and_keeps_the_
 async def test_messages_behind_an_open_transaction_expire_once_it_has_ended():
     async with shared_log() as (_, member, producing):
         txns = Transactions(member.leader, VCID)
-        member.leader.sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=1), vcid=VCID)
         await producing.put(b"0")
         await txns.write(1, b"1")
         assert await after_rounds(member) == ([], 1, 0)

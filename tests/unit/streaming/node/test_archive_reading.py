@@ -65,7 +65,7 @@ async def archive_all(member):
 
 
 async def control(member, body):
-    await member.leader.written(member.leader.sequencer.write_control(body, vcid=VCID))
+    await member.leader.written(member.leader.sequencer.write_entry(body, vcid=VCID))
 
 
 async def natively(cluster, member, stop=TO_TAIL, **asked):

@@ -135,7 +135,7 @@ async def test_a_log_with_one_channel_is_not_copied_until_its_policy_needs_it():
         await (await produce(cluster, member, "a")).put(b"a")
         await asyncio.sleep(5)
         assert await cluster.log.objects.list("archive/") == []
-        member.leader.sequencer.write_control(SetPolicy(policy=Policy(compact=True)), vcid=VCID)
+        member.leader.sequencer.write_entry(SetPolicy(policy=Policy(compact=True)), vcid=VCID)
         await copied(member)
         assert await archived(member) == [(0, b"a")]
 
@@ -143,7 +143,7 @@ async def test_a_log_with_one_channel_is_not_copied_until_its_policy_needs_it():
 @on_virtual_time
 async def test_age_raises_the_start_after_writing_has_stopped():
     async with shared_log() as (_, member, producing):
-        member.leader.sequencer.write_control(Keep(retention_age_s=10), vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=10), vcid=VCID)
         await producing.put(b"a", b"b")
         await copied(member)
         (one,) = member.leader.sequencer.fold.archives[VCID].slices
@@ -157,7 +157,7 @@ async def test_age_raises_the_start_after_writing_has_stopped():
 @on_virtual_time
 async def test_what_expires_quickly_is_never_copied():
     async with shared_log(archive_min_age_ms=5000) as (_, member, producing):
-        member.leader.sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=1), vcid=VCID)
         await producing.put(b"a", b"b")
         await copied(member)
         assert start_of(member)[1] == 2
@@ -168,7 +168,7 @@ async def test_what_expires_quickly_is_never_copied():
 async def test_size_keeps_at_least_the_limit_and_little_more():
     async with shared_log() as (_, member, producing):
         sequencer = member.leader.sequencer
-        sequencer.write_control(SetPolicy(policy=Policy(retention_bytes=8000)), vcid=VCID)
+        sequencer.write_entry(SetPolicy(policy=Policy(retention_bytes=8000)), vcid=VCID)
         for number in range(60):
             await producing.put(b"%500d" % number)
             await asyncio.sleep(0.1)
@@ -189,8 +189,8 @@ async def test_a_size_in_the_create_record_and_an_age_under_compaction_delete_no
     async with shared_log() as (cluster, member, producing):
         await cluster.create(member, 9, retention_bytes=1, retention_age_s=3600)
         sequencer = member.leader.sequencer
-        sequencer.write_control(SetPolicy(policy=Policy(compact=True, delete=False)), vcid=VCID)
-        sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
+        sequencer.write_entry(SetPolicy(policy=Policy(compact=True, delete=False)), vcid=VCID)
+        sequencer.write_entry(Keep(retention_age_s=1), vcid=VCID)
         for vcid in (9, 9, VCID):
             await producing.put(b"x" * 1000, vcid=vcid, keys=[b"k"])
             await asyncio.sleep(5)
@@ -204,7 +204,7 @@ async def test_a_native_trim_moves_the_start_offset_in_and_beyond_the_archive():
         await producing.put(b"a")
         await copied(member)
         await producing.put(b"b")
-        sequencer.write_control(Trim(before=sequencer.acked), vcid=VCID)
+        sequencer.write_entry(Trim(before=sequencer.acked), vcid=VCID)
         assert start_of(member)[1] == 1
         await producing.put(b"c")
         await copied(member)
@@ -234,7 +234,7 @@ async def test_small_slices_are_merged_and_half_dead_objects_rewritten():
             await copied(member)
         await asyncio.sleep(2)
         assert len(fold.archives[VCID].slices) == 2
-        member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+        member.leader.sequencer.write_entry(Delete(), vcid=OTHER)
         await asyncio.sleep(2)
         (stored,) = fold.archive_objects.values()
         assert stored.live_bytes == stored.size_bytes
@@ -252,7 +252,7 @@ async def test_verifying_follows_slices_that_are_replaced_meanwhile():
         verifier = ArchiveVerifier(await cluster.reader(), cluster.admin, cluster.runtime)
         await verifier.verify(OTHER, Verified())
         (old,) = fold.archive_objects.values()
-        member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+        member.leader.sequencer.write_entry(Delete(), vcid=OTHER)
         await asyncio.sleep(3)
         await cluster.log.objects.delete(name_of(old))
         await verifier.verify(VCID, found := Verified())

@@ -13,13 +13,13 @@ from woodpecker.testing.virtual import on_virtual_time
 async def test_a_batch_without_outcome_may_still_be_delivered_by_the_next_owner() -> None:
     story = Story()
     sequencer = story.sequencer
-    sequencer.write_control(Create(name="ch"), vcid=1)
-    begin = sequencer.write_control(
+    sequencer.write_entry(Create(name="ch"), vcid=1)
+    begin = sequencer.write_entry(
         Data(producer="p", epoch=0, sequence=0, txn=2, number=0, begin=True), vcid=1
     )
     for index in range(3):
         await story.resolve(index)
-    last = sequencer.write_control(AbortTxn(txn=begin.seq, reason="late"), vcid=1)
+    last = sequencer.write_entry(AbortTxn(txn=begin.seq, reason="late"), vcid=1)
     await story.resolve(3, OutcomeUnknown("no answer"))
     assert sequencer.acked == last.seq
     assert sequencer.signal < last.tick, "it may still come"

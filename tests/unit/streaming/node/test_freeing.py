@@ -106,7 +106,7 @@ async def test_nothing_is_trimmed_or_deleted_for_a_record_that_is_not_sealed():
         assert await cluster.log.earliest() <= message.seq
         await keep_sealing(cluster)
         assert await cluster.log.earliest() > message.seq
-        member.leader.sequencer.write_control(Delete(), vcid=OTHER)
+        member.leader.sequencer.write_entry(Delete(), vcid=OTHER)
         await asyncio.sleep(SETTLE_S)
         assert len(await objects_of(cluster)) == 1
         await keep_sealing(cluster)
@@ -186,7 +186,7 @@ async def test_a_replaced_leader_deletes_nothing():
         leader, new = old.leader, await cluster.node("n2")
         await cluster.assign(new)
         # This record reaches the old leader's fold, but never the log.
-        leader.sequencer.write_control(Delete(), vcid=VCID)
+        leader.sequencer.write_entry(Delete(), vcid=VCID)
         await asyncio.sleep(SETTLE_S)
         assert await read(cluster, new, 1) == [b"kept"]
 
@@ -208,7 +208,7 @@ async def test_a_plain_cursor_still_holds_the_log():
 async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped(level, record):
     async with one_node(level=level, **QUICK) as (cluster, member):
         last = await (await produce(cluster, member)).put(b"x")
-        member.leader.sequencer.write_control(record, vcid=VCID)
+        member.leader.sequencer.write_entry(record, vcid=VCID)
         await keep_sealing(cluster, 150)
         assert (await cluster.log.describe()).segments[0].base_seq > last.seq
 
@@ -244,7 +244,7 @@ async def test_a_log_without_an_archive_is_not_trimmed_past_its_safe_checkpoint(
         member.leader.writer.roll()
         producing = await produce(cluster, member)
         first = await producing.put(b"x")
-        member.leader.sequencer.write_control(Keep(retention_age_s=1), vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=1), vcid=VCID)
         for _ in range(5):
             last = await producing.put(b"x")
             await asyncio.sleep(3)

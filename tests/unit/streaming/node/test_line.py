@@ -51,7 +51,7 @@ class Story:
             on_settled=lambda: None,
             on_end=lambda error: self.told.append(type(error)),
         )
-        self.sequencer.write_control(Term(incarnation="i"), term=1, answer=self.answer("term"))
+        self.sequencer.write_entry(Term(incarnation="i"), term=1, answer=self.answer("term"))
 
     def answer(self, name: str) -> Any:
         def told(refusal: Refusal | None) -> None:
@@ -60,7 +60,7 @@ class Story:
         return told
 
     def write(self, name: str) -> None:
-        self.sequencer.write_control(Limit(), answer=self.answer(name))
+        self.sequencer.write_entry(Limit(), answer=self.answer(name))
 
     async def resolve(self, index: int, error: WoodpeckerError | None = None) -> None:
         if error is None:
@@ -135,9 +135,9 @@ async def test_what_does_not_fit_beside_a_batch_is_refused_before_the_fold() -> 
     story = Story()
     before = story.sequencer.fold.copy()
     with pytest.raises(InvalidRequest):
-        story.sequencer.write_control(Create(name="x" * 70_000), vcid=1)
+        story.sequencer.write_entry(Create(name="x" * 70_000), vcid=1)
     with pytest.raises(InvalidRequest):
-        story.sequencer.write_control(Grant(producer="\ud800"))
+        story.sequencer.write_entry(Grant(producer="\ud800"))
     assert story.sequencer.fold == before
     assert story.sequencer.ended is None
 

@@ -140,7 +140,7 @@ async def test_the_archive_shows_its_backlog_its_size_and_what_it_frees() -> Non
         assert seen.gauges[Gauge.STREAM_ARCHIVE_LAG, "p0"] == 0
         (stored,) = await cluster.log.objects.list("archive/")
         assert seen.gauges[Gauge.STREAM_ARCHIVE_BYTES, "p0"] == stored.size
-        member.leader.sequencer.write_control(Delete(), vcid=VCID)
+        member.leader.sequencer.write_entry(Delete(), vcid=VCID)
         await asyncio.sleep(300)
         assert seen.gauges[Gauge.STREAM_ARCHIVE_BYTES, "p0"] == 0
         assert seen.counts[(Counter.STREAM_ARCHIVE_WRITTEN,)] == stored.size

@@ -115,7 +115,7 @@ async def test_filtered_and_trimmed_messages_count_as_finished(source):
         sent = await producing.put(b"0", b"1", b"2", b"3", b"4", keys=[b"k", b"k", b"", b"k", b""])
         await producing.put(b"5", b"6", keys=[b"k", b"k"])
         member = await moved_to(source, cluster, initial)
-        write = member.leader.sequencer.write_control
+        write = member.leader.sequencer.write_entry
         write(Trim(before=sent.seq + 1), vcid=VCID)
         working = Working(await open_queue(member), credit=3)
         jobs = await working.next(3)

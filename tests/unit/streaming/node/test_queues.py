@@ -203,7 +203,7 @@ async def test_deleting_a_queue_or_its_channel_ends_the_workers():
         second = Working(await open_queue(member))
         await second.next(1)
         assert await second.ack(job) == ((0, 1),)
-        await member.leader.written(member.leader.sequencer.write_control(Delete(), vcid=VCID))
+        await member.leader.written(member.leader.sequencer.write_entry(Delete(), vcid=VCID))
         assert (second.ended.kind, queues.names()) == (ErrorCode.GONE, [])
 
 

@@ -262,7 +262,7 @@ async def test_an_abort_that_finds_no_room_is_not_tried_all_the_time(
             raise NotWritten("no room")
 
         with monkeypatch.context() as patch:
-            patch.setattr(member.leader.sequencer, "write_control", full)
+            patch.setattr(member.leader.sequencer, "write_entry", full)
             await asyncio.sleep(11)
         assert 10 <= tries <= 200
         await asyncio.sleep(1)

@@ -124,4 +124,4 @@ class Starts:
         if channel is not None and (
             cut.before > channel.trim_before or cut.offset > sequencer.fold.offsets[vcid].start
         ):
-            sequencer.write_control(cut, vcid=vcid)
+            sequencer.write_entry(cut, vcid=vcid)

@@ -287,4 +287,4 @@ class ArchiveStore:
         objects = {one.token: one.stored for one in new if one.stored is not None}
         assert self.pending.issuperset(objects)
         for record in archive.records_of(changes, objects):
-            self._sequencer.write_control(record)
+            self._sequencer.write_entry(record)

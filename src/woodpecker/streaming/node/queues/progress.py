@@ -10,31 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core.queue_records import QueueProgress, QueueRecord, in_parts
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.share_groups import ShareRecord
+from woodpecker.streaming.core.queue_records import QueueProgress, in_parts
+from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.node.queues.leading import Leading
-from woodpecker.streaming.node.sequencer import Answer, refusal_of
+from woodpecker.streaming.node.sequencer import Answer
 
 RETRY_MS = 500  # while the log has no space
-
-
-def write_record(leader: Leading, record: QueueRecord | ShareRecord) -> None:
-    """Sequence a record. Quotas do not apply, so a full channel can be drained. Raises: Refused."""
-    if leader.refusal is not None:
-        raise Refused(leader.refusal)
-    try:
-        leader.sequencer.write_control(record)
-    except InvalidRequest as error:
-        raise Refused(Refusal(kind=ErrorCode.INVALID, message=str(error))) from error
-    except WoodpeckerError as error:
-        # A log that has no space refuses the record and stays open.
-        if isinstance(error, NotWritten) and leader.sequencer.ended is None:
-            later = Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=RETRY_MS)
-            raise Refused(later) from error
-        raise Refused(refusal_of(error)) from error
 
 
 class ProgressWriter:
@@ -78,7 +60,7 @@ class ProgressWriter:
         written, refusal = [], None
         try:
             while self._unwritten:
-                write_record(self._leader, self._unwritten[0])
+                self._leader.write_record(self._unwritten[0])
                 written.append(self._unwritten.popleft())
         except Refused as error:
             refusal = error.refusal

@@ -20,7 +20,6 @@ from woodpecker.streaming.core.queue_records import (
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
-from woodpecker.streaming.node.queues.progress import write_record
 from woodpecker.streaming.node.queues.queue import Queue, Surroundings
 from woodpecker.streaming.node.queues.source import resolve_start
 from woodpecker.streaming.node.queues.starting import (
@@ -163,7 +162,7 @@ class Queues:
         leader, key = self._leader, (vcid, name)
         is_there = key in leader.sequencer.fold.queues
         if is_there:
-            write_record(leader, DeleteQueue(channel=vcid, name=name))
+            leader.write_record(DeleteQueue(channel=vcid, name=name))
             leader.holds.changed.add(vcid)
             self._inherited_ends.pop(key, None)
             if key in self._running:

@@ -14,7 +14,6 @@ from woodpecker.streaming.core.queue_records import (
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.queues.leading import Leading
-from woodpecker.streaming.node.queues.progress import write_record
 from woodpecker.streaming.node.refusals import refusal_from
 
 
@@ -42,5 +41,5 @@ def write_holding(leader: Leading, record: StartQueue | ConfigureQueue, seq: int
     """Write a record, and tell retention if the queue now needs the channel from ``seq`` on [C22]."""
     seq = seq if record.settings.holds else None
     with nullcontext() if seq is None else leader.holds.placing(record.channel, seq):
-        write_record(leader, record)
+        leader.write_record(record)
     leader.holds.changed.add(record.channel)

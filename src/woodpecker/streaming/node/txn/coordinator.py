@@ -26,7 +26,7 @@ from woodpecker.streaming.core.txn_records import (
 )
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import Peers
-from woodpecker.streaming.node.txn.writing import check_level, prove, write
+from woodpecker.streaming.node.txn.writing import check_level, prove
 from woodpecker.streaming.requests import WriteTxnMarkers
 
 MARKERS_WAIT_MS = 2_000.0  # how long a request waits for markers
@@ -135,7 +135,7 @@ class TxnCoordinator:
         expired = rules.expired_ids(self._rows, self.leader.sequencer.age_clock_us)
         names = list(islice(expired, FORGOTTEN_AT_ONCE))
         for name in names:
-            write(self.leader, TxnForget(transactional_id=name))
+            self.leader.write_record(TxnForget(transactional_id=name))
         return len(names) == FORGOTTEN_AT_ONCE
 
     # --- deciding ---
@@ -164,7 +164,7 @@ class TxnCoordinator:
         try:
             for record in records:
                 before = self._rows.get(name)
-                write(self.leader, record)
+                self.leader.write_record(record)
                 self._count_outcome(before, record)
         finally:
             self._track(name)

@@ -28,7 +28,7 @@ from woodpecker.streaming.core.txn_records import (
 )
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import Peers
-from woodpecker.streaming.node.txn.writing import check_level, prove, write
+from woodpecker.streaming.node.txn.writing import check_level, prove
 from woodpecker.streaming.requests import FindTxn, VerifyTxn, WriteTxnMarkers
 
 ASK_TIMEOUT_S = 5.0
@@ -100,7 +100,7 @@ async def commit_offsets(
             number=number,
             offsets=part,
         )
-        write(leader, record)
+        leader.write_record(record)
     await leader.settled()
 
 
@@ -131,7 +131,7 @@ def _mark(
 ) -> bool:
     marker = rules.marker_for(leader.sequencer.fold, target, producer, number, is_commit=is_commit)
     if marker is not None:
-        write(leader, marker, 0 if isinstance(target, str) else target)
+        leader.write_record(marker, vcid=0 if isinstance(target, str) else target)
     return marker is not None
 
 

@@ -151,7 +151,7 @@ class Freeing:
         """Save a checkpoint, after an empty record if the newest one is at the end of the log."""
         sequencer = self._leader.sequencer
         if record.checkpoints and record.checkpoints[0].seq >= sequencer.fold.next_seq:
-            meta = sequencer.write_control(Limit())
+            meta = sequencer.write_entry(Limit())
             if meta.seq == self._seen_end:
                 self._seen_end = meta.end
         await self._checkpoint()

@@ -369,7 +369,7 @@ class Production:
             self._refuse(frame.session, -1, body.refusal)
             return
         try:
-            sequencer.write_control(body)
+            sequencer.write_entry(body)
         except WoodpeckerError as error:
             self._refuse(frame.session, -1, _refusal_of(error, sequencer))
             return

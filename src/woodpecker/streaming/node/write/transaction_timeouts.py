@@ -66,7 +66,7 @@ class Timers:
         if body is None:
             return
         try:
-            self._sequencer.write_control(body, vcid=self._sequencer.fold.open[txn].vcid)
+            self._sequencer.write_entry(body, vcid=self._sequencer.fold.open[txn].vcid)
         except WoodpeckerError:
             # There is no room or the leader has ended. The transaction stays due.
             return
