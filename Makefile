@@ -130,6 +130,7 @@ lint: $(DEV)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
+	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
 	@$(BIN)/lint-imports --no-logo --cache-dir .cache/import-linter
 
 # `make proto` pins an older compiler, whose output works with every protobuf that the `grpc` extra allows.

@@ -17,7 +17,6 @@ import asyncio
 import base64
 import json
 import logging
-import os
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -29,6 +28,9 @@ from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
 from woodpecker.core.ids import Kind
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.host.directories import make_directory, sync_directory
+from woodpecker.host.file_names import file_for, new_file_for
+from woodpecker.host.syncs import sync_file
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec import records as codec
@@ -84,7 +86,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     logs: list[str] = []
     checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
     for name in await client.list_logs():
-        path = directory / LOGS / f"{name}.wal"
+        path = new_file_for(directory / LOGS, name, ".wal")
         try:
             log = await client.open_log(name)
             if name in of_service:
@@ -176,7 +178,7 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
         )
     logs: dict[str, Log] = {}
     for name in backup.logs:
-        told(name, await client.import_log(name, str(directory / LOGS / f"{name}.wal")))
+        told(name, await client.import_log(name, str(file_for(directory / LOGS, name, ".wal"))))
         logs[name] = await client.open_log(name)
     pchannels = _all(backup.records, codec.PCHANNELS)
     if missing := [record.log for record in pchannels if record.log not in logs]:
@@ -305,7 +307,7 @@ def _encoded(record: object) -> bytes:
 
 def _make_empty(directory: Path) -> None:
     try:
-        directory.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(directory.parent)
         if any(directory.parent.iterdir()):
             raise InvalidRequest(f"{directory.parent} is not empty: name a new directory")
         directory.mkdir()
@@ -329,8 +331,9 @@ def _write(path: Path, backup: Backup) -> None:
         with part.open("w") as file:
             json.dump(document, file)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         part.rename(path)
+        sync_directory(path.parent)
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be written: {error.strerror}") from error
 

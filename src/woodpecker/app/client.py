@@ -27,6 +27,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import file_system_of, is_local
+from woodpecker.host.system import require_linux
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.instrumented import InstrumentedMetadata
@@ -277,7 +278,8 @@ class _Parts:
             raise refusal
         if refusal is not None:
             self._has_rights = False
-            await self._objects.pop("").close()
+            if "" in self._objects:
+                await self._objects.pop("").close()
         metadata = self._open_metadata(self.objects(""))
         if refusal is not None and self._metadata_url is None:
             raise InvalidRequest(
@@ -290,9 +292,10 @@ class _Parts:
 
     async def _refusal(self, store_id: str) -> WoodpeckerError | None:
         """Return why this client cannot use the store that the nodes reported, or None."""
-        objects, path = self.objects(""), Path(self._settings.path)
+        path = Path(self._settings.path)
         if self._settings.scheme == "file" and not (path / OBJECTS_DIR).is_dir():
             return NotFound(f"there is no store at {path} on this machine")
+        objects = self.objects("")
         try:
             async with asyncio.timeout(REACH_TIMEOUT_S):
                 if await store_at(objects) != store_id:
@@ -352,6 +355,7 @@ class _Parts:
                 f"segments of mode '{kind}' need access to {self._settings.url}, which this client does not have"
             )
         if kind is Kind.FILE and self._buffer_for(storage) is None:
+            require_linux("mode 'file'", "use mode 'object'")
             raise InvalidRequest(
                 "mode 'file' needs a local directory for open segments: pass buffer='file:///dir'"
             )
@@ -492,8 +496,9 @@ def _local_directory(url: str, option: str, content: str) -> Path:
         raise InvalidRequest(f"{option}={url!r}: {content} need a local directory, file:///dir")
     path = Path(settings.path)
     if not is_local(path):
+        require_linux(f"{option}={url!r}", f"leave it out, and the {content} are kept in the store")
         raise InvalidRequest(
             f"{option}={url!r} is on a network or unknown file system, where locks and syncs cannot be trusted: use a "
-            "local disk"
+            "local disk, or a volume in a container"
         )
     return path

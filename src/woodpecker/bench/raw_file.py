@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import mmap
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
 from woodpecker.bench.figures import Slice
+from woodpecker.host.direct_file import DataFile, drop_cache
 from woodpecker.host.machine import cpu_seconds, now
+from woodpecker.host.syncs import sync_file
 
 BLOCK_SIZES = (1 << 20, 4 << 20, 8 << 20)
 SMALL_BYTES = 4096
@@ -54,8 +57,9 @@ class SyncedFile:
                 self._begin()
         fd = self._descriptors[method]
         os.pwrite(fd, data, self._at)
-        if method == DIRECT:
-            os.fdatasync(fd)
+        # On macOS, O_DSYNC stops at the drive's cache.
+        if method == DIRECT or sys.platform != "linux":
+            sync_file(fd, data_only=True)
         self._at += len(data)
 
     def close(self) -> None:
@@ -68,13 +72,13 @@ class SyncedFile:
         fd = next(iter(self._descriptors.values()))
         if self._is_fresh:
             os.ftruncate(fd, 0)
-            os.posix_fallocate(fd, 0, self._size)
-            os.fsync(fd)
+            DataFile(fd, self.path, is_direct=False).allocate(0, self._size)
+            sync_file(fd)
             return
         zeros = mmap.mmap(-1, 1 << 20)  # aligned
         for at in range(0, self._size, len(zeros)):
             os.pwrite(fd, memoryview(zeros)[: self._size - at], at)
-        os.fsync(fd)
+        sync_file(fd)
 
 
 class RawFile:
@@ -153,13 +157,10 @@ def _write(file: SyncedFile, method: str, data: memoryview, seconds: float) -> S
 
 def _open(path: Path, *, direct: bool) -> int:
     """A descriptor, or -1 where the file system refuses direct writes."""
-    flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (os.O_DIRECT if direct else os.O_DSYNC)
-    try:
-        return os.open(path, flags, 0o600)
-    except OSError:
-        if not direct:
-            raise
-        return -1
+    file = DataFile.open(path, os.O_RDWR | os.O_CREAT, direct=direct, mode=0o600)
+    if file.is_direct != direct:
+        file.close()
+    return file.fd
 
 
 def read_files(paths: list[Path], *, direct: bool, size: int = 4 << 20) -> Slice:
@@ -174,7 +175,7 @@ def read_files(paths: list[Path], *, direct: bool, size: int = 4 << 20) -> Slice
 
 
 def _reads(path: Path, buffer: mmap.mmap, *, direct: bool) -> Iterator[int]:
-    fd = os.open(path, os.O_RDONLY | (os.O_DIRECT if direct else 0))
+    fd = DataFile.open(path, os.O_RDONLY, direct=direct).fd
     try:
         at = 0
         while (count := os.preadv(fd, [buffer], at)) > 0:
@@ -189,5 +190,5 @@ def forget_cache(paths: list[Path]) -> None:
     for path in paths:
         with suppress(OSError):
             fd = os.open(path, os.O_RDONLY)
-            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+            drop_cache(fd)
             os.close(fd)

@@ -127,10 +127,10 @@ class RawQuorum:
                 sink.socket.close()
 
     def _run(self, sinks: list[_Sink], window: int, size: int, seconds: float) -> Slice:
-        poll = select.epoll()
+        poll = select.poll()
         by_fd = {sink.socket.fileno(): sink for sink in sinks}
         for fd in by_fd:
-            poll.register(fd, select.EPOLLIN)
+            poll.register(fd, select.POLLIN)
         done, cpu, begin = Slice(), cpu_seconds(), now()
         last, submitted = begin, window
         while True:
@@ -138,13 +138,13 @@ class RawQuorum:
                 had_more = sink.wants_to_send
                 sink.send(submitted)
                 if sink.wants_to_send != had_more:
-                    more = select.EPOLLOUT if sink.wants_to_send else 0
-                    poll.modify(fd, select.EPOLLIN | more)
-            events = poll.poll(TURN_S)
+                    more = select.POLLOUT if sink.wants_to_send else 0
+                    poll.modify(fd, select.POLLIN | more)
+            events = poll.poll(TURN_S * 1000)
             if not events:
                 raise TimeoutError("a sink of the bench does not answer")
             for fd, mask in events:
-                if mask & ~select.EPOLLOUT:
+                if mask & ~select.POLLOUT:
                     by_fd[fd].receive()
             confirmed = sorted(sink.acked for sink in sinks)[-self._acks]
             end = now()
@@ -156,7 +156,6 @@ class RawQuorum:
                 submitted = confirmed + window
             elif confirmed == submitted:
                 break
-        poll.close()
         done.bytes, done.seconds = done.entries * size, end - begin
         done.cpu_seconds = cpu_seconds() - cpu
         return done

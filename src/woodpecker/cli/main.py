@@ -19,6 +19,7 @@ from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
+from woodpecker.host.system import print_in_utf8
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
 
@@ -113,8 +114,10 @@ def main() -> None:
         gc.set_threshold(50_000)
     # We report broken connections ourselves, so gRPC need not log them.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    print_in_utf8()
     try:
-        app(prog_name="woodpecker")
+        # On Windows, Click would replace an argument such as the grant `*` with names of files.
+        app(prog_name="woodpecker", windows_expand_args=False)
     finally:
         # Python would otherwise spend a tenth of a second on collecting its modules as it exits.
         gc.freeze()

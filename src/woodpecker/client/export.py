@@ -26,6 +26,8 @@ from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Anchor, End, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.host.directories import sync_directory
+from woodpecker.host.syncs import sync_file
 from woodpecker.metadata.cursors import StoredCursor
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectStore
@@ -187,14 +189,10 @@ class _Output:
     def _publish(self) -> None:
         assert self._file is not None
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
         self._file.close()
         self._part.replace(self._target)
-        directory = os.open(self._target.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_directory(self._target.parent)
 
 
 async def _in_thread(path: Path, work: Callable[[], T]) -> T:

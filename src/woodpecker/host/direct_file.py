@@ -2,21 +2,26 @@
 
 With O_DIRECT, a write is followed by fdatasync because the disk has a cache of its own. Where
 O_DIRECT is refused, the file is opened with O_DSYNC, so each buffered write is durable when it
-returns.
+returns. macOS has no O_DIRECT and its O_DSYNC stops at the drive's cache, so it always syncs.
 """
 
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import signal
+import sys
 from contextlib import suppress
-from mmap import MADV_HUGEPAGE, MAP_ANONYMOUS, MAP_PRIVATE, mmap
+from mmap import ACCESS_COPY, mmap
 from pathlib import Path
 
 from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.core.spares import may_overwrite
+from woodpecker.host.syncs import sync_file
+
+if sys.platform == "linux":
+    import fcntl
+    from mmap import MADV_HUGEPAGE
 
 HUGE_BYTES = 2 << 20
 
@@ -34,10 +39,17 @@ def make_buffer(size_bytes: int) -> mmap:
     """
     if size_bytes < HUGE_BYTES:
         return mmap(-1, size_bytes)
-    buffer = mmap(-1, -(-size_bytes // HUGE_BYTES) * HUGE_BYTES, MAP_PRIVATE | MAP_ANONYMOUS)
-    with suppress(OSError):  # The kernel may not support huge pages.
-        buffer.madvise(MADV_HUGEPAGE)
+    buffer = mmap(-1, -(-size_bytes // HUGE_BYTES) * HUGE_BYTES, access=ACCESS_COPY)
+    if sys.platform == "linux":
+        with suppress(OSError):  # The kernel may not support huge pages.
+            buffer.madvise(MADV_HUGEPAGE)
     return buffer
+
+
+def drop_cache(fd: int) -> None:
+    """Remove a file's pages from the page cache. Only Linux can, which is why mode ``file`` needs it."""
+    if sys.platform == "linux":
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 class DataFile:
@@ -59,7 +71,7 @@ class DataFile:
         Raises: OSError.
         """
         flags |= os.O_CLOEXEC
-        if direct:
+        if sys.platform == "linux" and direct:
             try:
                 return cls(os.open(path, flags | os.O_DIRECT, mode), path, is_direct=True)
             except OSError as error:
@@ -81,7 +93,7 @@ class DataFile:
             names = os.fstat(file.fd).st_nlink
             if may_overwrite(names=names, is_open_elsewhere=file.is_open_elsewhere()):
                 # Otherwise each direct write has to drop pages that readers left in the cache.
-                os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                drop_cache(file.fd)
                 return file
             file.close()
         path.unlink(missing_ok=True)
@@ -94,17 +106,19 @@ class DataFile:
     def allocate(self, start: int, end: int) -> None:
         """Allocate the range [start, end), which must hold no data yet. Raises: OSError.
 
-        ext2, ext3 and jfs have no fallocate. The C library then writes one byte to each block,
-        which O_DIRECT refuses, so this method writes zeros instead.
+        macOS, ext2, ext3 and jfs have no fallocate, so this writes zeros there. Linux's C library
+        would write one byte to each block, which O_DIRECT refuses.
         """
-        try:
-            os.posix_fallocate(self.fd, start, end - start)
-        except OSError as error:
-            if error.errno not in _NO_FALLOCATE:
-                raise
-            with make_buffer(ZEROS_BYTES) as buffer, memoryview(buffer) as zeros:
-                for offset in range(start, end, ZEROS_BYTES):
-                    self.write(zeros[: min(ZEROS_BYTES, end - offset)], offset)
+        if sys.platform == "linux":
+            try:
+                os.posix_fallocate(self.fd, start, end - start)
+                return
+            except OSError as error:
+                if error.errno not in _NO_FALLOCATE:
+                    raise
+        zeros = memoryview(make_buffer(ZEROS_BYTES))
+        for offset in range(start, end, ZEROS_BYTES):
+            self.write(zeros[: end - offset], offset)
 
     def write(self, data: memoryview, offset: int) -> None:
         """Write all of ``data``. It is durable only after ``sync``. Raises: OSError."""
@@ -122,8 +136,8 @@ class DataFile:
 
         Raises: OSError. Never retry after it, because the data may be lost.
         """
-        if self.is_direct:
-            os.fdatasync(self.fd)
+        if self.is_direct or sys.platform != "linux":
+            sync_file(self.fd, data_only=True)
 
     def read(self, into: memoryview, offset: int) -> int:
         """Fill ``into`` from ``offset``.
@@ -143,13 +157,15 @@ class DataFile:
     def drop_cache(self) -> None:
         """Make the next reads come from the disk."""
         if not self.is_direct:
-            os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+            drop_cache(self.fd)
 
     def is_open_elsewhere(self) -> bool:
         """Return whether any process may have the file open or mapped besides this descriptor.
 
         Linux grants a write lease only if none has.
         """
+        if sys.platform != "linux":
+            return True
         try:
             # Opening the file during the lease signals us, and the default SIGIO would kill us.
             fcntl.fcntl(self.fd, fcntl.F_SETSIG, signal.SIGURG)

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
 from woodpecker.host.permissions import fit_directory
+from woodpecker.host.syncs import sync_file
 
 
 def sync_directory(path: str | Path) -> None:
     """Make the names in a directory durable. Raises: OSError."""
+    if sys.platform == "win32":
+        # Python cannot open a directory there. Windows has no local stores, only exported files.
+        return
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
 

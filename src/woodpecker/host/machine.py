@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
-import resource
+import sys
 import sysconfig
 import time
 from contextlib import suppress
 from pathlib import Path
 
+if sys.platform != "win32":
+    import resource
+
 _PROC = Path("/proc")
-_TICKS = os.sysconf("SC_CLK_TCK")
+_MACOS_OPEN_MAX = 10_240
 OWN = "self"
 
 
@@ -35,13 +38,15 @@ def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
         fields = (_PROC / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0, 0.0
-    return int(fields[11]) / _TICKS, int(fields[12]) / _TICKS
+    ticks = os.sysconf("SC_CLK_TCK")
+    return int(fields[11]) / ticks, int(fields[12]) / ticks
 
 
 def usable_cores(root: Path = Path("/")) -> int:
     """Return how many cores this process may keep busy, given its affinity and its container."""
-    has_affinity = hasattr(os, "sched_getaffinity")
-    cores = len(os.sched_getaffinity(0)) if has_affinity else os.cpu_count() or 1
+    cores = (
+        len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    )
     # Without a limit the quota is "max".
     with suppress(OSError, ValueError):
         quota_us, period_us = map(int, (root / "sys/fs/cgroup/cpu.max").read_text().split())
@@ -79,7 +84,8 @@ def peak_rss_mb(pid: int | str = OWN) -> float:
     value = _status(pid, "VmHWM")
     if value or pid != OWN:
         return value
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024 / 1e6
+    unit_bytes = 1 if sys.platform == "darwin" else 1024
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes / 1e6
 
 
 def rss_mb(pid: int | str = OWN) -> float:
@@ -93,6 +99,32 @@ def open_descriptors(pid: int | str = OWN) -> int:
         return len(os.listdir(_PROC / str(pid) / "fd"))
     except OSError:
         return 0
+
+
+def open_files_limit() -> int:
+    """Return how many files this process may have open."""
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def raise_open_files_limit() -> None:
+    """Allow as many open files as the system does. Linux often starts with 1,024 and macOS with 256."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # macOS reports no hard limit, but some versions refuse more than their OPEN_MAX.
+    for wanted in (hard, max(soft, _MACOS_OPEN_MAX)):
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+
+
+def boot_id() -> str:
+    """Return 32 hex digits that identify this boot of Linux. Raises: OSError.
+
+    Other systems get zeros. They write no segments of mode ``file``, so any that they find are from
+    another boot.
+    """
+    if sys.platform != "linux":
+        return "0" * 32
+    return (_PROC / "sys/kernel/random/boot_id").read_text().strip().replace("-", "")
 
 
 def _status(pid: int | str, name: str) -> float:

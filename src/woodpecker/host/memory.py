@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,8 +14,18 @@ WINDOWS_SHARE, WINDOWS_MOST_BYTES = 1 / 8, 1 << 30
 
 def available_bytes(root: Path = Path("/")) -> int:
     """Memory of the container or service that this process is in, else of the machine."""
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([machine, *_limits(root)])
+    return min([_machine_bytes(), *_limits(root)])
+
+
+def _machine_bytes() -> int:
+    if sys.platform == "win32":
+        import ctypes  # noqa: PLC0415  no other system should spend time on loading it
+
+        # MEMORYSTATUSEX has 64 bytes. It begins with that size, and has the total at byte 8.
+        status = (ctypes.c_uint64 * 8)(64)
+        ctypes.windll.kernel32.GlobalMemoryStatusEx(status)
+        return int(status[1])
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def _limits(root: Path) -> Iterator[int]:
@@ -94,7 +105,8 @@ class Budget:
 
 
 WINDOWS = Budget()
-os.register_at_fork(after_in_child=WINDOWS.forget)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=WINDOWS.forget)
 
 
 class Loan:

@@ -51,9 +51,11 @@ def openssl_file(path: Path, setting: str, kind: str) -> Iterator[str | Path]:
             memory.write(pem)
             yield f"/proc/self/fd/{memory.fileno()}"
     else:
-        with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(pem)
-            yield file.name
+        # Windows lets OpenSSL open the copy only once it is closed here.
+        with tempfile.TemporaryDirectory() as private:
+            copy = Path(private, "plain.pem")
+            copy.write_bytes(pem)
+            yield copy
 
 
 def _read(path: str | Path, setting: str) -> bytes:

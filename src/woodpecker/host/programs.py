@@ -24,7 +24,8 @@ _SOURCES = {
     "rclone": "1.65 or newer, from conda-forge or rclone.org/downloads",
     "fake-gcs-server": "go install github.com/fsouza/fake-gcs-server@latest",
 }
-_ELF = b"\x7fELF"
+# Programs begin with these bytes on Linux, on macOS, and on macOS if built for several CPUs.
+_MAGICS = (b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 
 
 def how_to_get(name: str) -> str:
@@ -111,4 +112,4 @@ def _is_program(path: Path) -> bool:
     if shutil.which(str(path)) is None:
         return False
     with path.open("rb") as file:
-        return file.read(4) == _ELF
+        return file.read(4) in _MAGICS

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import fcntl
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -22,6 +21,8 @@ from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.direct_file import DataFile
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
+from woodpecker.host.locks import try_lock
+from woodpecker.host.syncs import sync_file
 from woodpecker.logstore import used_files
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead
@@ -197,7 +198,7 @@ class DirectoryJournalFile:
         return place[:count]
 
     async def sync(self) -> None:
-        await self._run(lambda: os.fdatasync(self._file.fd))
+        await self._run(lambda: sync_file(self._file.fd, data_only=True))
 
     async def close(self) -> None:
         while self._under_way:
@@ -232,15 +233,13 @@ class DirectoryJournalFile:
 def _lock(path: Path) -> int:
     """Descriptor of the lock file, locked. Raises: Unavailable: it is held. OSError."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT | _OWN, _MODE)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not try_lock(fd):
         holder = os.pread(fd, 20, 0).decode(errors="replace").strip()
         os.close(fd)
         raise Unavailable(
             f"{path.parent} is in use by another node (pid {holder or 'unknown'}): stop that node, or choose another "
             "directory"
-        ) from None
+        )
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
@@ -253,7 +252,7 @@ def _replace(directory: Path, name: str, data: bytes) -> None:
         written = os.write(fd, data)
         if written != len(data):
             raise OSError(errno.ENOSPC, f"{written} of {len(data)} bytes were written")
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
     new.replace(directory / name)
@@ -275,7 +274,7 @@ def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile
         else:
             assert spare.size_bytes == size_bytes, "all files of a process have one size"
             used_files.begin(file, path, spare.token)
-        os.fsync(file.fd)
+        sync_file(file.fd)
         file.path.rename(path)
         sync_directory(path.parent)
     except BaseException:
@@ -289,7 +288,7 @@ def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile
 def _open(path: Path, end: int | None = None) -> DataFile:
     file = DataFile.open(path, os.O_RDWR)
     try:
-        os.fdatasync(file.fd)
+        sync_file(file.fd, data_only=True)
         file.drop_cache()  # what is read must come from the disk
         used_files.cut(file, end)
     except BaseException:

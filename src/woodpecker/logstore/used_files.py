@@ -20,6 +20,7 @@ from pathlib import Path
 from woodpecker.codec.journal import parse_record, seed_of
 from woodpecker.codec.records import decode_disk
 from woodpecker.host.direct_file import DataFile, make_buffer
+from woodpecker.host.syncs import sync_file
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.logstore.replay import IDENTITY
 
@@ -46,7 +47,7 @@ def cut(file: DataFile, end: int | None = None) -> None:
         at = _last_mark(file, mark_of(note.suffixes[0][1:])) if end is None else end
         if at is not None:
             os.ftruncate(file.fd, at)
-            os.fsync(file.fd)
+            sync_file(file.fd)
         note.unlink()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from woodpecker.host.direct_file import DataFile
 from woodpecker.host.permissions import fit_in
 
 RESERVE_BYTES = 1 << 20
@@ -35,7 +36,7 @@ class DiskReserve:
             missing = RESERVE_BYTES - os.fstat(fd).st_blocks * 512
             size = RESERVE_BYTES - max(0, missing - free)
             if missing > 0 and size >= BLOCK_BYTES:
-                os.posix_fallocate(fd, 0, size - size % BLOCK_BYTES)
+                DataFile(fd, self._path, is_direct=False).allocate(0, size - size % BLOCK_BYTES)
             self.is_kept = missing <= free
         except OSError:
             return

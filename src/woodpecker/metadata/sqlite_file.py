@@ -254,6 +254,8 @@ def _prepare(db: sqlite3.Connection, path: Path, busy_ms: int) -> None:
 
 
 def _prepare_once(db: sqlite3.Connection, path: Path) -> None:
+    # Without this, a sync on macOS stops at the drive's cache. Other systems ignore it.
+    db.execute("PRAGMA fullfsync = ON")
     ours = check_application(db, path)
     (journal,) = db.execute("PRAGMA journal_mode = WAL").fetchone()
     if journal != "wal":

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 
 from woodpecker.codec.compression import Buffer
+from woodpecker.host.system import CAN_WRITEV
 
 PARTS_AT_ONCE = 256  # of one system call
 FULL_PARTS = 64  # frames of one turn do not wait for its end any more
@@ -87,7 +88,7 @@ class TcpOutbox:
             # A closing transport drops its slices: what we wrote after them would follow a gap.
             if self._transport.is_closing():
                 return
-            if self._is_plain:
+            if self._is_plain and CAN_WRITEV:
                 self._write()
             else:
                 self._hand_over()

@@ -27,6 +27,7 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
@@ -166,7 +167,7 @@ class LocalObjectStore:
     def _create(self, path: str, data: Buffer, token: str) -> str:
         with self._temp_file(path, token) as temp:
             temp.write(data)
-            files.sync_file(temp.fd)
+            sync_file(temp.fd, data_only=True)
             if not temp.link_to(path):
                 raise AlreadyExists(f"{self.url}: object {path} already exists")
             files.settle(path)
@@ -277,7 +278,7 @@ class LocalObjectStore:
 
 
 def _finish_stream(temp: files.TempFile, path: str, token: str) -> None:
-    files.sync_file(temp.fd)
+    sync_file(temp.fd, data_only=True)
     temp.rename_to(path, token + "-2")
 
 

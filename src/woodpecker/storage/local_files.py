@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import threading
 from collections.abc import Iterator
@@ -23,6 +22,7 @@ from typing import Self
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.permissions import fit_directory, fit_in
+from woodpecker.host.syncs import NoFullSync
 from woodpecker.storage.base import Buffer
 
 TEMP_PREFIX = ".wp-tmp-"
@@ -57,6 +57,8 @@ def facts_of(stat: os.stat_result) -> FileFacts:
 
 def translate(error: OSError, what: str) -> WoodpeckerError:
     """The error to raise for ``error``; only for work that certainly changed nothing."""
+    if isinstance(error, NoFullSync):
+        return InvalidRequest(f"{what}: {error.strerror}")
     reason = f"{what}: {os.strerror(error.errno) if error.errno else error}"
     if error.errno in _DISK_FULL:
         return Unavailable(f"{reason}; nothing was written: free space and try again")
@@ -67,15 +69,6 @@ def translate(error: OSError, what: str) -> WoodpeckerError:
     if error.errno in _BAD_NAME:
         return InvalidRequest(f"{reason}; choose another name")
     return Unavailable(f"{reason}; check the disk or mount")
-
-
-def sync_file(fd: int) -> None:
-    """Put a file's data and size on disk."""
-    full = getattr(fcntl, "F_FULLFSYNC", None)  # macOS: fsync alone stops at the drive's cache
-    if full is not None:
-        fcntl.fcntl(fd, full)
-    else:
-        os.fdatasync(fd)
 
 
 def write_all(fd: int, data: Buffer) -> None:

@@ -20,6 +20,7 @@ import os
 from dataclasses import dataclass
 
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, OutcomeUnknown, Unavailable
+from woodpecker.host.syncs import sync_file
 from woodpecker.storage.base import Buffer
 from woodpecker.storage.local_files import (
     TEMP_PREFIX,
@@ -30,7 +31,6 @@ from woodpecker.storage.local_files import (
     read_range,
     settle,
     sweep_temps,
-    sync_file,
 )
 
 RECORD_SUFFIX = ".versions"
@@ -115,7 +115,7 @@ class RecordFiles:
         self._directories.ensure(path)
         with TempFile(path, token) as temp:
             temp.write(content)
-            sync_file(temp.fd)
+            sync_file(temp.fd, data_only=True)
             target = _version_path(path, number)
             if not temp.link_to(target):
                 return None

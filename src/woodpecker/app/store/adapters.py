@@ -6,9 +6,7 @@ import os
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from woodpecker.app.store.directory import (
-    OBJECTS_DIR,
-)
+from woodpecker.app.store.directory import OBJECTS_DIR, refuse_directory_on_windows
 from woodpecker.errors import InvalidRequest
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.runtime import Runtime
@@ -22,6 +20,7 @@ from woodpecker.storage.url import StoreSettings
 def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
     """Create the adapter for a directory, a bucket or private memory."""
     if settings.scheme == "file":
+        refuse_directory_on_windows()
         return LocalObjectStore(Path(settings.path) / OBJECTS_DIR, runtime, read_only=read_only)
     if settings.scheme == "memory":
         return MemoryObjectStore()

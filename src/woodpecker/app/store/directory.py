@@ -9,13 +9,15 @@ from woodpecker.app.store.marker import METADATA_KEY
 from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
+from woodpecker.host.system import refuse_on_windows
 from woodpecker.storage.local_records import RECORD_SUFFIX
 
 SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
 _OWN_ENTRIES = {OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
 _OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
 _MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # A store has at least one of these.
-_OF_THE_SYSTEM = {"lost+found"}  # Present on a fresh file system.
+# A fresh file system has the first, and the Finder of macOS leaves the second.
+_OF_THE_SYSTEM = {"lost+found", ".DS_Store"}
 
 
 def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
@@ -29,6 +31,14 @@ def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
     if (path / SQLITE_FILE).exists():
         return True
     return is_local and not (path / OBJECTS_DIR / (METADATA_KEY + RECORD_SUFFIX)).exists()
+
+
+def refuse_directory_on_windows() -> None:
+    """Raise InvalidRequest on Windows, where names of files cannot be made durable."""
+    refuse_on_windows(
+        "a store in a directory",
+        "use a bucket, or set WOODPECKER_STREAMING_ADDRESS to reach a server",
+    )
 
 
 def check_sqlite_place(path: Path, file_system: str) -> None:
@@ -46,6 +56,7 @@ def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
 
     A directory that holds anything else is never turned into a store.
     """
+    refuse_directory_on_windows()
     exists = path.exists()
     if exists and not path.is_dir():
         raise InvalidRequest(f"{path} is not a directory")

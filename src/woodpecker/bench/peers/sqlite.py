@@ -33,7 +33,7 @@ async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
     """See ``Starter``."""
     database = sqlite3.connect(place.directory / "bench.sqlite", check_same_thread=False)
     database.executescript(
-        "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"
+        "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL; PRAGMA fullfsync = ON;"
         "CREATE TABLE log (seq INTEGER PRIMARY KEY, payload BLOB);"
     )
     with ThreadPoolExecutor(1) as thread:

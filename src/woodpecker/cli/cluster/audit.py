@@ -106,7 +106,7 @@ async def note(client: Client, what: str) -> None:
 
     try:
         who = f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):
+    except (ImportError, KeyError, OSError):
         who = f"somebody@{socket.gethostname()}"
     event = Event(who=who, what=what, at_us=client.environment.runtime.now_us())
     try:

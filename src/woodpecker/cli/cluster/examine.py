@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 from woodpecker.app.client import open_objects
+from woodpecker.app.store.directory import refuse_directory_on_windows
 from woodpecker.app.store.urls import as_url
 from woodpecker.cli.cluster.probes import (
     Findings,
@@ -47,6 +48,7 @@ async def examine(session: Session) -> Findings:
     if settings.scheme != "file":
         await _examine_objects(session, as_url(session.store), found, is_network_store=True)
     else:
+        refuse_directory_on_windows()
         path = Path(settings.path)
         if others_can_read(path):
             text = (

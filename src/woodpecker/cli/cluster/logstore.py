@@ -13,6 +13,7 @@ from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
+from woodpecker.host.system import require_linux
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.logstore import Ready, ServiceSettings
@@ -46,6 +47,7 @@ def serve(
 
     The node prints one line when it is ready, and logs to stderr.
     """
+    require_linux("a LogStore node")
     from woodpecker.cli.common.serving import run_server
     from woodpecker.server.roles.logstore import Service
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import caches_missing_files, file_system_of, is_local
+from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
 from woodpecker.storage.probing import DeleteRefused
@@ -93,12 +94,12 @@ def probe_syncs(scratch: Path, found: Findings) -> None:
         for _ in range(SYNCS):
             started = clock()
             os.write(fd, bytes(SMALL_BYTES))
-            os.fdatasync(fd)
+            sync_file(fd, data_only=True)
             times.append(clock() - started)
         started = clock()
         for _ in range(BIG_COUNT):
             os.write(fd, bytes(BIG_BYTES))
-        os.fdatasync(fd)
+        sync_file(fd, data_only=True)
         found.figures["sync_bytes_per_s"] = BIG_COUNT * BIG_BYTES / (clock() - started) * 1000
     except OSError as error:
         found.add("synced writes", ok=False, detail=f"{scratch}: {error.strerror}")

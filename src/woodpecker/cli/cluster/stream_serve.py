@@ -14,6 +14,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.system import refuse_on_windows
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.streaming import Ready
@@ -91,7 +92,8 @@ def kafka_flag(addresses: list[str] | None) -> dict[str, str]:
 def settings_of(
     config: Config, *, coordinator: bool, node: bool, alone: bool = False
 ) -> ProcessSettings:
-    """Raises: InvalidRequest: one is missing or wrong."""
+    """Raises: InvalidRequest: one is missing or wrong, or this is Windows."""
+    refuse_on_windows("running a server")
     from woodpecker.server.roles.streaming_settings import STREAM, make_settings
 
     if config["read_only"]:

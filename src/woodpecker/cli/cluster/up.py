@@ -24,6 +24,7 @@ from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import Config
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
+from woodpecker.host.system import refuse_on_windows, require_linux
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.member import MemberSettings
@@ -113,6 +114,7 @@ def up(
     To form a cluster, run it on each machine with the same --store and with --advertise. Kafka
     clients are served on port 9092 if it is free, or at the address given with --kafka.
     """
+    refuse_on_windows("running a server")
     from woodpecker.cli.common.serving import run_server
 
     session: Session = ctx.obj
@@ -127,6 +129,8 @@ def up(
         _refuse_members_flags(directory, name)
         run_server(_alone(session, host, port), say)
         return
+    if directory is not None:
+        require_linux("a member's journal", "leave out --dir")
     from woodpecker.server.roles import member
 
     settings = replace(

@@ -13,6 +13,7 @@ import typer
 from woodpecker.cli.common import usage
 from woodpecker.core.text import visible
 from woodpecker.errors import WoodpeckerError
+from woodpecker.host.system import is_closed_pipe
 
 OK, INTERNAL, USAGE, UNUSABLE = 0, 1, 2, 16
 INTERRUPTED, TERMINATED = 130, 143
@@ -75,9 +76,6 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         else:
             _say(usage.told(error, typed))
         raise typer.Exit(USAGE) from None
-    except BrokenPipeError:
-        drop_stdout()
-        raise typer.Exit(OK) from None
     except (KeyboardInterrupt, Terminated) as error:
         if Debug.on:
             traceback.print_exc()
@@ -87,6 +85,9 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         _say(f"invalid_request: an argument or a variable is not UTF-8: {error}")
         raise typer.Exit(CODES["invalid_request"]) from None
     except OSError as error:
+        if is_closed_pipe(error):
+            drop_stdout()
+            raise typer.Exit(OK) from None
         _say(f"error: {_one_line(error)}")
         raise typer.Exit(INTERNAL) from None
 

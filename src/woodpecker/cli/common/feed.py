@@ -13,6 +13,7 @@ import threading
 from pathlib import Path
 
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.host.system import O_BINARY
 
 AHEAD = 3
 
@@ -85,7 +86,7 @@ class Feed:
 
 def _open(path: str) -> int:
     try:
-        return os.open(Path(path), os.O_RDONLY | os.O_CLOEXEC)
+        return os.open(Path(path), os.O_RDONLY | O_BINARY)
     except FileNotFoundError:
         raise NotFound(f"there is no file {path}") from None
     except OSError as error:

@@ -6,16 +6,16 @@ import asyncio
 import gc
 import logging
 import os
-import resource
-import signal
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar
 
 from woodpecker.cli.common.exits import INTERNAL
 from woodpecker.cli.common.systemd import Supervisor
 from woodpecker.core.text import one_line, visible
+from woodpecker.host.machine import raise_open_files_limit
+from woodpecker.host.system import handling_stop_signals
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -50,7 +50,7 @@ def run_server(
     ``make`` is called in the event loop. ``until``: ends it instead of those signals. Raises: what the server raises.
     """
     _log_to_stderr()
-    _take_all_files()
+    raise_open_files_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.run(_serve(make, say_ready, until or stop_signals))
 
@@ -109,13 +109,6 @@ def _log_to_stderr() -> None:
     root.setLevel(logging.INFO)
 
 
-def _take_all_files() -> None:
-    """Each connection is an open file; many systems begin with 1,024 and allow far more to who asks."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(OSError, ValueError):  # not every system lets one have what it says
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
 def _loop_factory() -> Any:  # noqa: ANN401  uvloop is not there for everybody
     try:
         import uvloop
@@ -127,7 +120,6 @@ def _loop_factory() -> Any:  # noqa: ANN401  uvloop is not there for everybody
 @contextmanager
 def stop_signals(at_second: Callable[[], None]) -> Iterator[asyncio.Event]:
     """An event that the first SIGTERM or Ctrl-C sets; ``at_second`` is called for each further one."""
-    loop = asyncio.get_running_loop()
     stop = asyncio.Event()
 
     def on_signal() -> None:
@@ -135,14 +127,8 @@ def stop_signals(at_second: Callable[[], None]) -> Iterator[asyncio.Event]:
             at_second()
         stop.set()
 
-    numbers = (signal.SIGTERM, signal.SIGINT)
-    for number in numbers:
-        loop.add_signal_handler(number, on_signal)
-    try:
+    with handling_stop_signals(asyncio.get_running_loop(), on_signal):
         yield stop
-    finally:
-        for number in numbers:
-            loop.remove_signal_handler(number)
 
 
 async def done_before(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:

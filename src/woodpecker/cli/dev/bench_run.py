@@ -18,6 +18,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.system import refuse_on_windows
 
 if TYPE_CHECKING:
     from woodpecker.bench.report import Report, Row
@@ -104,6 +105,7 @@ def measuring(command: Callable[..., None]) -> Callable[..., None]:
     names = [p.name for p in common]
 
     def wrapper(**values: Any) -> None:  # noqa: ANN401  whatever typer has read
+        refuse_on_windows("benchmarking")
         run = Run(**{name: values.pop(name) for name in names})
         command(run=run, **values)
 

@@ -11,6 +11,7 @@ import typer
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.host.home import expanded
+from woodpecker.host.system import require_linux
 
 if TYPE_CHECKING:
     from woodpecker.cli.dev.layout import Layout
@@ -87,6 +88,7 @@ def cluster(
 
     A process that you kill is not restarted.
     """
+    require_linux("a development cluster", "run `woodpecker up` instead")
     import asyncio
 
     from woodpecker.cli.dev import layout as dev_layout

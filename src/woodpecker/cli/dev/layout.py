@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.locks import try_lock
 from woodpecker.host.programs import (
     HOW_TO_GET_ETCD,
     HOW_TO_GET_S3,
@@ -257,8 +258,6 @@ def _check_ports(directory: Path, layout: Layout) -> None:
 @contextlib.contextmanager
 def held(directory: Path) -> Iterator[None]:
     """One cluster command per directory. Raises: Unavailable, InvalidRequest: it cannot be made."""
-    import fcntl
-
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -267,12 +266,10 @@ def held(directory: Path) -> Iterator[None]:
         ) from None
     lock = os.open(directory, os.O_RDONLY)
     try:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
+        if not try_lock(lock):
             raise Unavailable(
                 f"a development cluster runs in {directory} already: stop it, or name another --dir"
-            ) from None
+            )
         yield
     finally:
         os.close(lock)

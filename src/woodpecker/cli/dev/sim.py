@@ -9,6 +9,7 @@ import typer
 
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.system import refuse_on_windows
 
 app = CommandGroup(
     help="Test Woodpecker in a deterministic simulator.\n\nThe simulator runs in one "
@@ -45,6 +46,7 @@ def run(
 
     The exit code is 1 if a guarantee was violated, or if some kind of fault never occurred.
     """
+    refuse_on_windows("the simulator")
     from woodpecker.testing.sim import campaign, plan
     from woodpecker.testing.sim.mutants import all_mutants, planted
     from woodpecker.testing.sim.run import run_seed

@@ -7,7 +7,6 @@ each write costs a commit of the file system's journal.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import threading
 from contextlib import suppress
@@ -25,10 +24,10 @@ from woodpecker.core.file_rules import (
     padded,
 )
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.locks import try_lock, unlock
 from woodpecker.runtime.threads import Threads
 from woodpecker.segments.file.aligned import Buffers
 from woodpecker.segments.file.index import STRIDE_BYTES, Index
-from woodpecker.segments.file.recovery import try_lock
 from woodpecker.segments.file.side import Hint, SideFile
 from woodpecker.segments.file.spares import allow_as_spare, imitates_a_block
 
@@ -322,7 +321,7 @@ class Appender:
         os.ftruncate(self.file.fd, self.position.offset)
         self.room.end = self.zeros.end = self._space_due_at = self.position.offset
         # Unlock explicitly, because a forked child may hold a copy of the descriptor.
-        fcntl.flock(self.file.fd, fcntl.LOCK_UN)
+        unlock(self.file.fd)
         self.file.close()
         self.side.close()
         return True

@@ -20,16 +20,12 @@ from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, file_system_of
+from woodpecker.host.machine import boot_id
 from woodpecker.host.permissions import fit_in
+from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 
 _MACHINE_ID = Path("/etc/machine-id")
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-
-
-def boot_id() -> str:
-    """Identity of this start of the machine, 32 hex digits."""
-    return _BOOT_ID.read_text().strip().replace("-", "")
 
 
 class BufferDirectory:
@@ -136,7 +132,7 @@ class BufferDirectory:
         fit_in(fd, self.path)
         try:
             os.write(fd, self._runtime.token().encode() + b"\n")
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
         try:

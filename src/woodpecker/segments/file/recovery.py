@@ -12,7 +12,6 @@ E, or writes the same bytes again. Sealing in place changes the file, and so nee
 
 from __future__ import annotations
 
-import fcntl
 import os
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -35,20 +34,13 @@ from woodpecker.core.manifest import End, Segment
 from woodpecker.core.register import BlockFacts
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.locks import try_lock
+from woodpecker.host.syncs import sync_file
 from woodpecker.segments.base import Recovered
 from woodpecker.segments.file.aligned import Window
 from woodpecker.segments.file.side import Hint, SideFile, SideFileOwner
 
 _FOLLOWED = "is damaged, and blocks that were written after it are there"
-
-
-def try_lock(fd: int) -> bool:
-    """Take the lock that a living writer holds on its data file. Raises: OSError."""
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def first_position(segment: Segment) -> Position:
@@ -260,7 +252,7 @@ def _carry_out(
                 if cuts_published(scan.position, published) and not accept_loss:
                     raise scan.cut_short()
             case Act.SYNC:
-                os.fdatasync(file.fd)
+                sync_file(file.fd, data_only=True)
     assert scan is not None
     return _recovered(scan)
 
@@ -308,7 +300,7 @@ def end_of_dead(log_id: str, segment: Segment, file: DataFile, side: SideFile | 
     file.drop_cache()
     scan = _start(log_id, segment, file, side.hint() if side is not None else None)
     scan.run(accept_loss=False)
-    os.fdatasync(file.fd)  # what was read may be in the disk's cache only
+    sync_file(file.fd, data_only=True)  # what was read may be in the disk's cache only
     return scan.position
 
 

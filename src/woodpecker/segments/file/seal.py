@@ -12,8 +12,9 @@ from pathlib import Path
 from woodpecker.errors import Corrupt
 from woodpecker.host.direct_file import DataFile
 from woodpecker.host.directories import make_directory, sync_directory
+from woodpecker.host.locks import try_lock
 from woodpecker.host.permissions import fit_directory
-from woodpecker.segments.file.recovery import try_lock
+from woodpecker.host.syncs import sync_file
 
 
 def seal(path: Path, target: Path, tail: bytes, at: int) -> bool:
@@ -47,7 +48,7 @@ def seal(path: Path, target: Path, tail: bytes, at: int) -> bool:
 def _seal(file: DataFile, target: Path, tail: bytes, at: int) -> bool:
     os.ftruncate(file.fd, at)
     _write(file.fd, tail, at)
-    os.fsync(file.fd)
+    sync_file(file.fd)
     try:
         os.link(file.path, target)
     except FileExistsError:

@@ -15,12 +15,13 @@ from __future__ import annotations
 import os
 import struct
 from dataclasses import dataclass
-from mmap import PROT_READ, mmap
+from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from zlib import crc32
 
 from woodpecker.core.file_rules import Position
 from woodpecker.host.permissions import fit_in
+from woodpecker.host.syncs import sync_file
 
 PAGE_BYTES = 4096
 _MAGIC = b"WPSIDE1\n"
@@ -65,7 +66,9 @@ class SideFile:
         self._fd = fd
         self.path = path
         self.owner = owner
-        self._map = mmap(fd, PAGE_BYTES) if is_writable else mmap(fd, PAGE_BYTES, prot=PROT_READ)
+        self._map = (
+            mmap(fd, PAGE_BYTES) if is_writable else mmap(fd, PAGE_BYTES, access=ACCESS_READ)
+        )
         self._words = memoryview(self._map)[_WORDS_AT : _WORDS_AT + 32].cast("Q")
         self._slot = 0
         self.is_writable = is_writable
@@ -78,7 +81,7 @@ class SideFile:
         try:
             header = _pack_header(owner)
             os.pwrite(fd, header.ljust(PAGE_BYTES, b"\0"), 0)
-            os.fsync(fd)
+            sync_file(fd)
             return cls(fd, path, owner)
         except BaseException:
             os.close(fd)
@@ -110,7 +113,7 @@ class SideFile:
 
     def barrier(self) -> None:
         """Have the words seen everywhere, and the page on disk. Raises: OSError."""
-        os.fsync(self._fd)
+        sync_file(self._fd)
 
     def publish(self, end_bytes: int, end_seq: int) -> None:
         """Show readers everything up to ``end_bytes`` of the data file."""
@@ -152,7 +155,7 @@ class SideFile:
         start = _HINTS_AT + self._slot * _HINT_STRIDE
         self._map[start : start + _HINT.size + _CRC.size] = body + _CRC.pack(crc32(body))
         self._slot ^= 1
-        os.fdatasync(self._fd)
+        sync_file(self._fd, data_only=True)
 
     def hint(self) -> Hint | None:
         """The hint that reaches farthest, if any is whole."""

@@ -19,7 +19,9 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Una
 from woodpecker.host.direct_file import NO_ROOM, DataFile
 from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.filesystems import IN_PLACE_FILE_SYSTEMS
+from woodpecker.host.locks import try_lock
 from woodpecker.host.permissions import fit_directory, fit_in
+from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
 from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
@@ -28,13 +30,7 @@ from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.index import Index, Indexes
 from woodpecker.segments.file.place import BufferDirectory
 from woodpecker.segments.file.reader import FileSource
-from woodpecker.segments.file.recovery import (
-    fence_lost,
-    first_position,
-    owner_of,
-    recover,
-    try_lock,
-)
+from woodpecker.segments.file.recovery import fence_lost, first_position, owner_of, recover
 from woodpecker.segments.file.seal import seal
 from woodpecker.segments.file.side import SideFile
 from woodpecker.segments.file.spares import Spares
@@ -185,7 +181,7 @@ class FileSegments:
         try:
             appender.room.ensure(1)
             appender.zeros.first()
-            os.fsync(file.fd)
+            sync_file(file.fd)
             sync_directory(file.path.parent)
         except BaseException:
             appender.close(trim=False)

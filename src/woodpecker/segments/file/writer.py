@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import resource
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
@@ -24,6 +23,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.host.machine import open_files_limit
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, post
 from woodpecker.segments.file.aligned import BUFFER_BYTES, SMALL_BYTES, Buffers
@@ -110,8 +110,7 @@ class Disk:
 
 def open_writers_limit() -> int:
     """Return how many writers may keep their files open. Each uses three descriptors."""
-    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return max(8, min(MOST_OPEN_WRITERS, soft // 12))
+    return max(8, min(MOST_OPEN_WRITERS, open_files_limit() // 12))
 
 
 class _Job(Struct, frozen=True, eq=False):

@@ -19,7 +19,8 @@ def main() -> None:
     """Tie this process to its parent, enter the namespace, become the program."""
     parent, netns, *argv = sys.argv[1:]
     libc = ctypes.CDLL(None, use_errno=True)
-    libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if sys.platform == "linux":
+        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != int(parent):
         sys.exit("the parent has ended")
     if netns != "-" and libc.setns(int(netns), CLONE_NEWNET):

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -236,7 +237,9 @@ def prepare_process() -> None:
     logging.getLogger("woodpecker").setLevel(logging.CRITICAL + 1)
     _, hard = resource.getrlimit(resource.RLIMIT_AS)
     limit = MEMORY_BYTES if hard == resource.RLIM_INFINITY else min(MEMORY_BYTES, hard)
-    resource.setrlimit(resource.RLIMIT_AS, (limit, hard))
+    # macOS may refuse this limit.
+    with suppress(ValueError):
+        resource.setrlimit(resource.RLIMIT_AS, (limit, hard))
 
 
 def run_some(seeds: Sequence[int], kind: str, mutant: str) -> list[Result]:

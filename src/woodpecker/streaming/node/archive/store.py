@@ -244,7 +244,7 @@ class ArchiveStore:
 
         Unlike a bytearray, a mapping is not touched when it is made, and leaves no hole in the heap.
         """
-        data, stepped = mmap.mmap(-1, new.size_bytes, flags=mmap.MAP_PRIVATE), 0
+        data, stepped = mmap.mmap(-1, new.size_bytes, access=mmap.ACCESS_COPY), 0
         while new.parts:
             part = memoryview(new.parts.popleft())
             for at in range(0, len(part), JOIN_BYTES):
