@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import time
-
 from tests.day.clients.python import BlockingClient
 from tests.day.topics import NEIGHBOUR, TOPIC
-
-MOVE_S = 10
 
 
 def by_key(messages):
@@ -82,13 +78,6 @@ class Group(Position):
     name = "shop.billing"
     # The group is empty between two reads, so it can change its protocol each time.
     protocol = "classic"
-
-    def assert_lag(self, client):
-        # Each broker lists only its own groups, so a listing can miss a group whose log is moving.
-        until = time.monotonic() + MOVE_S
-        while not (found := self.lags(client)) and time.monotonic() < until:
-            time.sleep(0.2)
-        assert found == {self.name: len(self.unread)}
 
     def _read(self, client, count):
         self.protocol = "consumer" if self.protocol == "classic" else "classic"

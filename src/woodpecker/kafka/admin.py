@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -61,6 +62,17 @@ class Admin:
 
     async def __aexit__(self, *exc: object) -> None:
         await self._stack.aclose()
+
+    async def _list(
+        self, brokers: Sequence[Address], request: object, version: int | None = None
+    ) -> dict[Address, Any]:
+        """Ask the brokers at once, so that a log cannot move from a later one to an earlier one."""
+        asking = (self._ask(broker, request, version) for broker in brokers)
+        answers = await asyncio.gather(*asking, return_exceptions=True)
+        for answer in answers:
+            if isinstance(answer, BaseException):
+                raise answer
+        return dict(zip(brokers, answers, strict=True))
 
     async def _ask(self, broker: Address, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
         if broker not in self._clients:

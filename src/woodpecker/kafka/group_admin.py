@@ -114,8 +114,7 @@ class GroupAdmin(Admin):
     async def all(self) -> Sequence[GroupFacts]:
         """Describe all groups, ordered by name."""
         names: set[str] = set()
-        for broker in self._brokers:
-            listed = await self._ask(broker, ListGroupsRequest())
+        for listed in (await self._list(self._brokers, ListGroupsRequest())).values():
             _check(listed.error_code, "all groups")
             names |= {one.group_id for one in listed.groups}
         by_home: dict[Address, list[str]] = defaultdict(list)

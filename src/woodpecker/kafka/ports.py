@@ -514,6 +514,16 @@ class Groups(Protocol):
     async def stable(self, group: str) -> Mapping[int, Committed | None]:
         """Do as ``committed``, but return None where a transaction has a pending offset [C75]."""
 
+    async def wait_for_coordinators(self) -> None:
+        """Wait until every group and transactional id has a coordinator, on whichever node.
+
+        Clients ask all brokers for a listing at once. A broker that lists what it coordinates both
+        before and after this call leaves no gap for a log that is moving.
+
+        Raises:
+            KafkaRefusal: COORDINATOR_LOAD_IN_PROGRESS.
+        """
+
     def log_of(self, group: str) -> GroupLog:
         """Return the group's log if it is led here. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER."""
 

@@ -50,10 +50,8 @@ class TransactionAdmin(Admin):
         """Describe the ids that have an unfinished transaction, or all of them, ordered by id."""
         request = ListTransactionsRequest(state_filters=() if with_finished else UNFINISHED)
         found = {}
-        for broker in self._brokers:
-            if not await self._has_transactions(broker):
-                continue
-            listed = await self._ask(broker, request, 0)
+        brokers = [one for one in self._brokers if await self._has_transactions(one)]
+        for broker, listed in (await self._list(brokers, request, 0)).items():
             _check(listed.error_code, "all transactions")
             ids = [one.transactional_id for one in listed.transaction_states]
             for at in range(0, len(ids), IDS_A_REQUEST):

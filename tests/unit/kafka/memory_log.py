@@ -198,6 +198,9 @@ class MemoryLog:
     async def stable(self, group):
         return await self.committed(group)
 
+    async def wait_for_coordinators(self):
+        pass
+
     def log_of(self, group):
         return self
 

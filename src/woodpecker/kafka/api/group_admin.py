@@ -42,16 +42,23 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
     access = GroupAccess(context)
     try:
         await access.load()
+        before = _local_groups(context, access)
+        await context.groups.wait_for_coordinators()
     except KafkaRefusal as refused:
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
     states = {state.strip().lower() for state in request.states_filter}
     types = {kind.strip().lower() for kind in request.types_filter}
-    for one in (*_consumer_groups(context, access), *_share_groups(context, access)):
+    for one in (before | _local_groups(context, access)).values():
         is_wanted = not states or one.group_state.lower() in states
         is_wanted = is_wanted and (not types or one.group_type in types)
         if is_wanted and context.authorizer.group_refusal(one.group_id, principal) is None:
             groups.append(one)
     return ListGroupsResponse(groups=groups)
+
+
+def _local_groups(context: RequestContext, access: GroupAccess) -> dict[str, ListedGroup]:
+    groups = (*_consumer_groups(context, access), *_share_groups(context, access))
+    return {one.group_id: one for one in groups}
 
 
 def _consumer_groups(context: RequestContext, access: GroupAccess) -> Iterator[ListedGroup]:

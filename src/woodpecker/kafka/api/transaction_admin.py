@@ -42,7 +42,9 @@ async def list_transactions(
 ) -> wire.ListTransactionsResponse:
     """List the transactional ids that this member coordinates and that pass the filters."""
     try:
-        rows = await _back_end(context).rows()
+        before = await _back_end(context).rows()
+        await context.groups.wait_for_coordinators()
+        rows = {**before, **await _back_end(context).rows()}
     except KafkaRefusal as refused:
         # Clients repeat this request only after this error, and not after NOT_COORDINATOR.
         error = group_error_of(refused)

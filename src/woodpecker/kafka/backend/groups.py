@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import count
+from typing import Any
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
@@ -35,10 +37,12 @@ from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
-from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
+from woodpecker.streaming.requests import CommittedOffsets, GetCommitted, ListEnds
 
 OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 EXPIRE_MS = 3_600_000.0
+LISTING_WAIT_S = 3.0
+LAST_VCID = 2**63 - 1
 NOBODY = "no node is the coordinator of group {!r} now"
 
 
@@ -218,7 +222,7 @@ class LedGroups:
         node: StreamingNode,
         store: StreamRecords,
         owner_of: Callable[[str], MapEntry | None],
-        ask: Callable[[GetCommitted], Awaitable[CommittedOffsets]],
+        ask: Callable[[GetCommitted | ListEnds], Awaitable[Any]],
     ) -> None:
         self._node = node
         self._records = store
@@ -270,10 +274,28 @@ class LedGroups:
             raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, NOBODY.format(group))
         return _pchannel(group, homes)
 
+    async def wait_for_coordinators(self) -> None:
+        """Wait until each group log has a leader that responds.
+
+        Raises:
+            KafkaRefusal: COORDINATOR_LOAD_IN_PROGRESS.
+        """
+        try:
+            async with asyncio.timeout(LISTING_WAIT_S):
+                for number in range(self._homes or await self._find_homes()):
+                    # An empty page costs the leader nothing. One of 81fc9c8 refuses the request.
+                    with suppress(InvalidRequest):
+                        await self._ask(ListEnds(pchannel=f"p{number}", after=LAST_VCID))
+        except (TimeoutError, WoodpeckerError) as error:
+            text = "a log that stores groups and transactions has no leader now"
+            raise KafkaRefusal(Error.COORDINATOR_LOAD_IN_PROGRESS, text) from error
+        self._look()
+
     async def _fetch(self, group: str) -> CommittedOffsets:
         request = GetCommitted(pchannel=await self.pchannel_of(group), group=group)
         try:
-            return await self._ask(request)
+            found: CommittedOffsets = await self._ask(request)
+            return found
         except WoodpeckerError as error:
             raise refused_by(error) from error
 

@@ -33,11 +33,11 @@ from woodpecker.streaming.core.topic_policy import POLICY_SETTINGS
 from woodpecker.streaming.requests import (
     ChangeChannel,
     Channel,
-    CommittedOffsets,
     CreateChannel,
     DeleteChannel,
     GetCommitted,
     ListChannels,
+    ListEnds,
     Locate,
     Request,
 )
@@ -50,9 +50,9 @@ LOCATED_AT_ONCE = 256  # partitions
 Reply = TypeVar("Reply")
 
 
-async def ask_home(env: Environment, request: GetCommitted) -> CommittedOffsets:
-    """Ask a group's coordinator for its committed offsets. Raises: WoodpeckerError."""
-    what = f"read the offsets of group {request.group!r}"
+async def ask_home(env: Environment, request: GetCommitted | ListEnds) -> object:
+    """Send a request to the leader of a log that stores groups. Raises: WoodpeckerError."""
+    what = f"ask the group coordinator of {request.pchannel}"
     return await ask_owner(env, request.pchannel, request, what)
 
 
