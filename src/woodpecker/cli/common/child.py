@@ -28,7 +28,8 @@ def serve_as_child(make: Callable[[bytes], Process[Any]], *, dies_with_parent: b
         make: creates the server from the line of settings that the parent has sent.
         dies_with_parent: whether to exit at once if the parent dies, instead of shutting down.
     """
-    for number in (signal.SIGTERM, signal.SIGINT):
+    # Terminals signal the whole process group, and only the parent decides what that means.
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
         signal.signal(number, signal.SIG_IGN)
     # A thread that waits in a buffered file would abort the interpreter at its exit.
     pipe = open(sys.stdin.fileno(), "rb", buffering=0, closefd=False)  # noqa: SIM115  open for good
