@@ -90,10 +90,23 @@ async def _leave(leaving: list[Callable[[], Coroutine[Any, Any, object]]]) -> No
             await leaving.pop()()
 
 
+def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an unhandled error, unless it only shows that gRPC serves several event loops.
+
+    Whichever loop wakes first passes gRPC's results on to the others. It may find that another loop
+    was quicker, or that the result is for a cancelled call of a client that has been closed.
+    """
+    error = context.get("exception")
+    is_harmless = isinstance(error, BlockingIOError) or str(error) == "Event loop is closed"
+    if not (is_harmless and "PollerCompletionQueue" in context["message"]):
+        loop.default_exception_handler(context)
+
+
 def _run_loop(
     loop: asyncio.AbstractEventLoop, readers: dict[int, Callable[[], Coroutine[Any, Any, None]]]
 ) -> None:
     asyncio.set_event_loop(loop)
+    loop.set_exception_handler(_report)
     try:
         loop.run_forever()
     finally:
