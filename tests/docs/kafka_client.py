@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 PATIENCE_S = 90
@@ -34,16 +34,3 @@ def produce_and_consume(settings, topic):
     finally:
         consumer.close()
     assert values == {b"0", b"1", b"2"}
-
-
-def wait_for_login(settings, addresses):
-    """Wait until each of these members accepts a new user. They learn of it one by one."""
-    until = time.monotonic() + PATIENCE_S
-    for address in addresses:
-        while True:
-            try:
-                AdminClient(settings | {"bootstrap.servers": address}).list_topics(timeout=2)
-                break
-            except KafkaException:
-                if time.monotonic() > until:
-                    raise

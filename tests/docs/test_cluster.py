@@ -7,7 +7,6 @@ import sys
 
 import pytest
 from tests.docs.conftest import Shell
-from tests.docs.kafka_client import wait_for_login
 from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
@@ -46,15 +45,6 @@ def test_three_members_with_tls_and_a_kafka_client(shell: Shell) -> None:
         start = START.replace("journal", f"journal-{number}").replace("0.0.1", f"0.0.{number}")
         shell.serve(start, lambda line: line.startswith("ready: member"))
     shell.run(f"{{\n{ADD_USER}}} 2>&1")
-    user, _, key = (shell.directory / "woodpecker" / "shop.key").read_text().strip().partition(":")
-    login = {
-        "security.protocol": "SASL_SSL",
-        "ssl.ca.location": str(shell.directory / "woodpecker" / "ca.pem"),
-        "sasl.mechanism": "SCRAM-SHA-512",
-        "sasl.username": user,
-        "sasl.password": key,
-    }
-    wait_for_login(login, [shell.text(f"10.0.0.{number}:9092") for number in "123"])
     # The client has only the two files, and reports its retries on stderr.
     client = f"""
         mkdir client && cd client && cp ../woodpecker/ca.pem ../woodpecker/shop.key .

@@ -13,13 +13,6 @@ pytestmark = pytest.mark.integration
 
 CERTIFICATES, SETTINGS, START, ADD_USER, AS_USER = blocks("docs/security.md", "sh")
 
-UNTIL_KNOWN = """
-for member in 127.0.0.1 127.0.0.2 127.0.0.3; do
-    export WOODPECKER_STREAMING_ADDRESS=$member:7300
-    until woodpecker channel list > /dev/null 2>&1; do sleep 0.3; done
-done
-"""
-
 
 def _run_aloud(shell: Shell, block: str) -> None:
     """As ``shell.run``, for openssl, which tells on stderr how it gets on."""
@@ -37,7 +30,6 @@ def test_three_members_and_a_user(shell: Shell) -> None:
         start = START.replace("--dir 1", f"--dir {number}").replace("0.0.1", f"0.0.{number}")
         shell.serve(start, lambda line: line.startswith("ready: member"))
     _run_aloud(shell, ADD_USER)
-    shell.run(AS_USER.partition("woodpecker channel")[0] + UNTIL_KNOWN)
     assert shell.run(AS_USER).splitlines()[-1] == "paid"
     stranger = AS_USER.replace("orders.new", "wages")
     assert "lee may not create 'wages'" in shell.run(stranger, code=3)

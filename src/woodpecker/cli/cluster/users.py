@@ -108,10 +108,7 @@ def add(
         return
     if key:
         print(key)
-    _tell(
-        f"user {name}{' and this key' if key else ''} will be valid on all members within seconds",
-        rules,
-    )
+    _tell(f"user {name} can now log in{' with this key' if key else ''}", rules)
 
 
 def _tell(text: str, rules: Rules) -> None:
@@ -192,7 +189,8 @@ def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = N
     from woodpecker.streaming.core import users
 
     grants = _grants(right, names)
-    change(ctx, lambda before: users.granted(before, name, grants), _said(name, "may", grants))
+    text = _said(name, "may", grants)
+    change(ctx, lambda before: users.granted(before, name, grants), text, waits=True)
 
 
 def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
@@ -240,8 +238,13 @@ def _said(name: str, may: str, grants: Sequence[Grant]) -> str:
     return f"user {name} {may} {grants[0].right} {names}"
 
 
-def change(ctx: typer.Context, decide: Callable[[Rules], Rules], text: str) -> None:
-    """Change the rules, note it for the audit trail, and say ``text``."""
+def change(
+    ctx: typer.Context, decide: Callable[[Rules], Rules], text: str, *, waits: bool = False
+) -> None:
+    """Change the rules, note it for the audit trail, and say ``text``.
+
+    With ``waits``, return only when the running members know the change.
+    """
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
@@ -249,6 +252,8 @@ def change(ctx: typer.Context, decide: Callable[[Rules], Rules], text: str) -> N
 
         await access_of(client).change(decide)
         await note(client, text)
+        if waits:
+            await access_of(client).wait_until_known()
 
     session.with_client(work)
     session.report({"done": text}, text)

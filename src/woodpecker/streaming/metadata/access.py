@@ -6,12 +6,13 @@ import asyncio
 import logging
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from woodpecker.core.passes import KEY_BYTES, key_text
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.codec.records import ACCESS
+from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Grant, Rules
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -48,29 +49,33 @@ class AccessRecords:
     ) -> str:
         """Create the user if needed, and add a new key, which only the caller learns.
 
-        A second key is returned only once it is valid on all members, because programs may start to
-        use it at once.
+        It returns only when all members know the change, because programs may log in at once.
 
         Returns: ``USER:KEY``, or "" without ``with_key``.
         Raises: InvalidRequest, and as ``change``.
         """
         text = "" if not with_key else key_text(self._random(KEY_BYTES))
         now_us = self._runtime.now_us()
-        is_second = False
 
         def decide(before: Rules) -> Rules:
-            nonlocal text, is_second
+            nonlocal text
             user = before.users.get(name)
-            is_second = bool(text and user is not None and user.keys)
             if text and user is not None and user.salt:
                 text = key_text(user.salt + self._random(KEY_BYTES - len(user.salt)))
             after = users.with_user(before, name, certificate=certificate, grants=grants)
             return users.with_key(after, name, text, now_us) if text else after
 
         await self.change(decide)
-        if is_second:
-            await self._runtime.sleep_ms(KNOWN_MS)
+        await self.wait_until_known()
         return f"{name}:{text}" if text else ""
+
+    async def wait_until_known(self) -> None:
+        """Wait until every running member that can reach the store has read the rules again."""
+        # The change is already stored, so an error here must not cost the caller a new key.
+        with suppress(WoodpeckerError):
+            if not any(node.record.is_up for node in (await self._records.all(NODES)).values()):
+                return
+        await self._runtime.sleep_ms(KNOWN_MS)
 
     async def renew_secret(self) -> None:
         """Give the cluster a new secret of its own. The one before counts until all members have followed.
