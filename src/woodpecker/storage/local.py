@@ -1,7 +1,7 @@
 """A directory as object store, on a local or a network file system.
 
-Layout below the root: an object is the plain file at its key; a record (key under ``meta/``) is a
-directory of numbered versions (``local_records.py``). Only records can be replaced.
+Layout below the root: an object is the plain file at its key; a record (key under ``meta/`` or
+``stream/``) is a directory of numbered versions (``local_records.py``). Only records can be replaced.
 
 Durability: what a call returned is on disk, data and directory entry; what a read shows is, too.
 Directories are made as needed and never removed: a name made inside one must not vanish with it.
@@ -31,9 +31,10 @@ from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.local_paths import KeyPaths
 from woodpecker.storage.local_pool import ThreadPool
 from woodpecker.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
-from woodpecker.storage.names import byte_range, check_key, is_record
+from woodpecker.storage.names import byte_range, is_record
 
 PAGE_OBJECTS = 1000
 THREADS_MAX = 8
@@ -59,6 +60,7 @@ class LocalObjectStore:
         self._read_only = read_only
         self._directories = files.Directories(self._root)
         self._records = RecordFiles(self._directories)
+        self._paths = KeyPaths(self._root)
         self._pool = ThreadPool(self.url, THREADS_MAX)
 
     @property
@@ -66,40 +68,38 @@ class LocalObjectStore:
         return f"file://{self._root}"
 
     async def create(self, key: str, data: Buffer) -> str:
-        path = self._path(key)
         token, now_ms = self._stamp()
         if is_record(key):
             version = await self._write(
-                key, lambda: self._records.create(path, data, token, now_ms)
+                key, lambda: self._records.create(self._paths.of(key), data, token, now_ms)
             )
             return version.etag
-        return await self._write(key, lambda: self._create(path, data, token))
+        return await self._write(key, lambda: self._create(self._paths.of(key), data, token))
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
-        path = self._path(key)
         if not is_record(key):
-            raise InvalidRequest(f"{self.url}: only keys under meta/ can be replaced, not {key}")
+            raise InvalidRequest(
+                f"{self.url}: only keys under meta/ and stream/ can be replaced, not {key}"
+            )
         token, now_ms = self._stamp()
         version = await self._write(
-            key, lambda: self._records.replace(path, data, etag, token, now_ms)
+            key, lambda: self._records.replace(self._paths.of(key), data, etag, token, now_ms)
         )
         return version.etag
 
     async def get(
         self, key: str, *, start: int = 0, length: int | None = None
     ) -> tuple[Buffer, ObjectInfo]:
-        path = self._path(key)
         if not is_record(key):
-            return await self._read(key, lambda: self._get(key, path, start, length))
-        version = await self._read(key, lambda: self._records.current(path))
+            return await self._read(key, lambda: self._get(key, self._paths.of(key), start, length))
+        version = await self._read(key, lambda: self._records.current(self._paths.of(key)))
         if version is None or version.value is None:
             raise NotFound(f"{self.url}: no object {key}")
         first, end = byte_range(len(version.value), start, length)
         return version.value[first:end], _record_info(key, version)
 
     async def head(self, key: str) -> ObjectInfo | None:
-        path = self._path(key)
-        return await self._read(key, lambda: self._info(key, path))
+        return await self._read(key, lambda: self._info(key, self._paths.of(key)))
 
     async def list(
         self, prefix: str, *, start_after: str = ""
@@ -109,11 +109,12 @@ class LocalObjectStore:
             yield page
         if not self._read_only:
             _, now_ms = self._stamp()
-            start = os.path.join(self._root, prefix.rpartition("/")[0])
-            await self._read(prefix, partial(files.sweep_temps, start, now_ms))
+            await self._read(
+                prefix, lambda: files.sweep_temps(self._paths.directory_of(prefix), now_ms)
+            )
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
-        path = self._path(key)
+        path = await self._write(key, lambda: self._paths.of(key))
         if is_record(key):
             raise InvalidRequest(f"{self.url}: {key} is a record; write it with create or replace")
         token, _ = self._stamp()
@@ -132,8 +133,7 @@ class LocalObjectStore:
         return size
 
     async def delete(self, keys: Sequence[str]) -> None:
-        self._pool.check_open()
-        paths = {key: self._path(key) for key in keys}
+        paths = await self._read("delete", lambda: {key: self._paths.of(key) for key in keys})
         plain = [path for key, path in paths.items() if not is_record(key)]
         if plain:
             await self._write(plain[0], lambda: _delete_plain(self._root, plain))
@@ -150,8 +150,9 @@ class LocalObjectStore:
         return await self._write("probe", lambda: self._probe_links(first, second))
 
     def local_path(self, key: str) -> Path | None:
-        path = Path(self._path(key))
-        return None if is_record(key) else path
+        self._paths.check(key)
+        # Finding the path of a key with capitals would block. No block or segment has such a key.
+        return None if is_record(key) or key != key.lower() else Path(self._root, key)
 
     async def clock_ms(self) -> int | None:
         if self._read_only:
@@ -218,7 +219,8 @@ class LocalObjectStore:
 
     def _pages(self, prefix: str, start_after: str) -> Iterator[Sequence[ObjectInfo]]:
         page: builtins.list[ObjectInfo] = []
-        for key, path in files.walk(self._root, prefix, start_after, RECORD_SUFFIX):
+        start = self._paths.directory_of(prefix)
+        for key, path in files.walk(start, prefix, start_after, RECORD_SUFFIX):
             info = self._info(key, path)
             if info is not None:
                 page.append(info)
@@ -261,17 +263,6 @@ class LocalObjectStore:
             return await self._pool.run(work)
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
-
-    def _path(self, key: str) -> str:
-        check_key(key)
-        for part in key.split("/"):
-            if part.startswith(files.TEMP_PREFIX) or part.endswith(RECORD_SUFFIX):
-                raise InvalidRequest(
-                    f"{self.url}: {key}: a part must not start with {files.TEMP_PREFIX} "
-                    f"or end with {RECORD_SUFFIX}"
-                )
-        path = os.path.join(self._root, key)
-        return path + RECORD_SUFFIX if is_record(key) else path
 
     def _stamp(self) -> tuple[str, int]:
         return self._runtime.token(), self._runtime.now_us() // 1000

@@ -21,11 +21,16 @@ from typing import Self
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.file_names import unmark_case
 from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.host.syncs import NoFullSync
 from woodpecker.storage.base import Buffer
+from woodpecker.storage.names import is_record
 
 TEMP_PREFIX = ".wp-tmp-"
+# Besides our temporary files, these begin the files of the macOS Finder, and deleted files that
+# NFS, FUSE and SMB keep while they are open.
+NOT_KEYS = (TEMP_PREFIX, ".DS_Store", "._", ".nfs", ".fuse_hidden", ".smbdelete")
 TEMP_MAX_AGE_MS = 24 * 3600 * 1000
 SYNCED_DIRECTORIES_MAX = 10_000
 
@@ -249,16 +254,15 @@ def settle(path: str) -> None:
         ) from error
 
 
-def walk(root: str, prefix: str, start_after: str, record_suffix: str) -> Iterator[tuple[str, str]]:
+def walk(
+    start: str, prefix: str, start_after: str, record_suffix: str
+) -> Iterator[tuple[str, str]]:
     """(key, path) of files under ``prefix`` with keys after ``start_after``, sorted by key.
 
-    A directory with ``record_suffix`` is a record: one key, the directory as its path.
+    ``start`` is the directory of the prefix. A directory with ``record_suffix`` is a record: one key, the directory as its path.
     """
     head = prefix.rpartition("/")[0]
-    yield from _walk_directory(
-        os.path.join(root, head) if head else root, head + "/" if head else "", prefix,
-        start_after, record_suffix,
-    )  # fmt: skip
+    yield from _walk_directory(start, head and head + "/", prefix, start_after, record_suffix)
 
 
 def _walk_directory(
@@ -275,19 +279,22 @@ def _walk_directory(
 
 def _sorted_children(path: str, base: str, record_suffix: str) -> list[tuple[str, str, bool]]:
     """(key, path, is a directory of keys) of each child; a directory's key ends with ``/``."""
-    children = []
+    children = set()
     try:
         with os.scandir(path) as entries:
             for entry in entries:
-                if entry.name.startswith(TEMP_PREFIX):
+                if entry.name.startswith(NOT_KEYS):
                     continue
-                if not entry.is_dir():
-                    children.append((base + entry.name, entry.path, False))
-                elif entry.name.endswith(record_suffix):
-                    name = entry.name.removesuffix(record_suffix)
-                    children.append((base + name, entry.path, False))
+                key = base + unmark_case(entry.name.removesuffix(record_suffix))
+                if entry.name.endswith(record_suffix):
+                    children.add((key, entry.path, False))
+                elif entry.is_dir():
+                    children.add((f"{key}/", entry.path, True))
                 else:
-                    children.append((f"{base}{entry.name}/", entry.path, True))
+                    # The plain file of a record is its version 0.
+                    children.add(
+                        (key, entry.path + (record_suffix if is_record(key) else ""), False)
+                    )
     except (FileNotFoundError, NotADirectoryError):
         return []
     return sorted(children)  # with the slash in place this is the order of the keys

@@ -11,6 +11,7 @@ says that the record was deleted. Rules:
   the very same file, was its own version the successor. Otherwise later versions exist and it says
   that it does not know.
 - An etag is number, inode, time and size; numbers never start again, not even after a deletion.
+- A plain file at ``<key>`` is version 0. Older releases stored the keys under ``stream/`` that way.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class RecordFiles:
         for _ in range(TRIES):
             numbers = _numbers(path)
             if not numbers:
-                return None
+                return _read_plain(path)
             version = _read(path, numbers[-1])
             if version is not None:
                 return version
@@ -127,7 +128,7 @@ class RecordFiles:
 
     def _check_successor(self, path: str, base: Version | None, number: int) -> None:
         try:
-            if base is None:
+            if base is None or base.number == 0:
                 numbers = _numbers(path)
                 first = bool(numbers) and numbers[-1] == number
             else:
@@ -165,6 +166,14 @@ def _numbers(path: str) -> list[int]:
     except FileNotFoundError:
         return []
     return sorted(int(name) for name in names if len(name) == _DIGITS and name.isdigit())
+
+
+def _read_plain(path: str) -> Version | None:
+    try:
+        with open(path.removesuffix(RECORD_SUFFIX), "rb") as file:
+            return Version(number=0, facts=facts_of(os.fstat(file.fileno())), value=file.read())
+    except (FileNotFoundError, IsADirectoryError):
+        return None
 
 
 def _read(path: str, number: int) -> Version | None:

@@ -6,7 +6,7 @@ from woodpecker.errors import InvalidRequest
 
 KEY_MAX_BYTES = 900  # S3, GCS and Azure allow 1,024 including the root prefix
 
-RECORD_PREFIX = "meta/"
+RECORD_PREFIXES = ("meta/", "stream/")
 """Where ``replace`` works in every store; directory stores keep numbered versions there."""
 
 
@@ -34,7 +34,7 @@ def check_key(key: str) -> str:
 
 def is_record(key: str) -> bool:
     """True if ``key`` names a replaceable record rather than an object written once."""
-    return key.startswith(RECORD_PREFIX)
+    return key.startswith(RECORD_PREFIXES)
 
 
 def byte_range(size: int, start: int, length: int | None) -> tuple[int, int]:
