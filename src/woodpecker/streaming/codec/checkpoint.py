@@ -3,8 +3,8 @@
 A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 digest of the rest.
 The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
 The format is the feature level of the log, so that every release that knows the level can read it.
-Format 1 ends before ``counted_from``, format 2 ends with ``kept``, and format 3 with
-``consumer_groups``.
+Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
+``consumer_groups``, and format 4 with ``share_groups``.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -34,7 +34,7 @@ from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn_records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 4
+FORMAT = 5
 ROWS_A_STEP = 200
 _DIGEST_AT = 5
 _BODY_AT = 21
@@ -102,7 +102,8 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
-_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS[:31], 4: _FIELDS}  # by format
+# The fields that each format stores.
+_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS[:31], 4: _FIELDS[:33], 5: _FIELDS}
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
 
