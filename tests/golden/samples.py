@@ -14,6 +14,7 @@ from tests.golden import (
     journal_sample,
     queue_samples,
     share_samples,
+    start_samples,
     stream_samples,
     txn_samples,
 )
@@ -363,6 +364,11 @@ BINARY = [
         file="stream-share-columns.v1",
         make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),
         value=share_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-start-columns.v1",
+        make=lambda: stream_samples.encode_columns(start_samples.COLUMNS),
+        value=start_samples.COLUMNS,
     ),
     Golden(
         file="stream-queue-columns.v1",

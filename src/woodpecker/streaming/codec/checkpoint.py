@@ -76,6 +76,7 @@ class _Fold(msgspec.Struct, array_like=True):
     consumer_groups: list[msgspec.Raw] = []
     queues: list[msgspec.Raw] = []
     share_groups: list[msgspec.Raw] = []
+    starts: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -100,6 +101,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "consumer_groups": msgspec.msgpack.Decoder(tuple[str, ConsumerGroup]).decode,
     "queues": msgspec.msgpack.Decoder(tuple[tuple[int, str], QueueRow]).decode,
     "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
+    "starts": msgspec.msgpack.Decoder(tuple[int, tuple[int, int]]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.

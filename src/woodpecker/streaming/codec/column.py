@@ -111,6 +111,10 @@ class _Cut(_Head):
     offset: _Number
 
 
+class _ExactCut(_Cut):
+    removed_end: tuple[_Number, _Number]
+
+
 class _Keep(_Head):
     retention_age_s: _Number | None
 
@@ -133,7 +137,7 @@ class _Forget(_Head):
     vcids: tuple[_Number, ...]
 
 
-_WITH_ROWS = (batch_meta.Commit, batch_meta.Rebalance)
+_WITH_ROWS = (archive_records.ChangeArchives, batch_meta.Commit, batch_meta.Rebalance)
 _DELIVERING = (
     batch_meta.Records,
     batch_meta.Data,
@@ -204,6 +208,7 @@ _KINDS = (
     _kind(16 | REQUIRED, batch_meta.Keep, _Keep),
     _kind(17 | REQUIRED, archive_records.SetPolicy),
     _kind(18 | REQUIRED, archive_records.ChangeArchives),
+    _kind(19 | REQUIRED, batch_meta.ExactCut, _ExactCut),
     _kind(30 | REQUIRED, batch_meta.TxnRecords),
     _kind(31 | REQUIRED, txn_records.Marker),
     _kind(32 | REQUIRED, txn_records.TxnOffsets),

@@ -9,7 +9,9 @@ from typing import Any
 import msgspec
 
 from woodpecker.streaming.core import groups, offsets, values
+from woodpecker.streaming.core.archive_records import Extension, Replacement, Slice
 from woodpecker.streaming.core.tables import broadcasts, channels, producers, transactions
+from woodpecker.streaming.core.tables.archive import Archive
 
 
 class Position(msgspec.Struct, array_like=True):
@@ -152,16 +154,25 @@ _FLAT: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {  # of plain values:
         groups.Committed,
     )
 }
+_WITH_SLICES = (Archive, Extension, Replacement)
+
+
+def _slice_row(one: Slice) -> tuple[Any, ...]:
+    """Leave out an unknown ``end_index``, which the formats below feature level 5 do not have."""
+    row = msgspec.structs.astuple(one)
+    return row if one.end_index else row[:-1]
 
 
 def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
     """A value of the core as what is encoded."""
-    flat = _FLAT.get(type(value))
+    flat = _slice_row if type(value) is Slice else _FLAT.get(type(value))
     if flat is not None:
         return flat(value)
     row = _ROWS.get(type(value))
     if row is not None:
         return row(*(to_wire(getattr(value, name)) for name in row.__struct_fields__))
+    if type(value) in _WITH_SLICES:
+        value = msgspec.structs.astuple(value)
     if isinstance(value, set):
         return sorted(value)
     if isinstance(value, tuple):

@@ -109,7 +109,9 @@ class SliceWriter:
         size_bytes: the approximate size of the slice so far. It is 0 while the slice is empty.
     """
 
-    def __init__(self, vcid: int, block_bytes: int, compression: int = NONE) -> None:
+    def __init__(
+        self, vcid: int, block_bytes: int, compression: int = NONE, *, has_end_index: bool = False
+    ) -> None:
         self.vcid = vcid
         self.content_bytes = 0
         self.size_bytes = 0
@@ -121,6 +123,8 @@ class SliceWriter:
         self._stored_bytes = 0
         self._first = (0, 0, 0)  # offset, seq and tick
         self._messages = 0
+        self._has_end_index = has_end_index
+        self._end_index = 0
 
     def add(self, entry: Entry) -> bool:
         """Append an entry, which must not change afterwards. Return whether a block was encoded."""
@@ -156,6 +160,7 @@ class SliceWriter:
             newest_ms=max(map(_NEWEST, self._index)),
             messages=self._messages,
             content_bytes=self.content_bytes,
+            end_index=self._end_index if self._has_end_index else 0,
         )
         return stored, parts
 
@@ -168,6 +173,7 @@ class SliceWriter:
         if self._compression != NONE and len(packed := compress(self._compression, raw)) < len(raw):
             data, compression = packed, self._compression
         last = entries[-1]
+        self._end_index = 1 if last.kind == PLAIN else last.span
         self._index.append(
             BlockInfo(
                 at=self._stored_bytes,

@@ -36,7 +36,7 @@ PREFIX = "archive/"
 MOST_SLICES = 256
 # The fold forgets aborted transactions when the archive passes them, so more than these need one.
 MOST_ABORTS = 50_000
-# A slice with its object takes at most 190 bytes of a column, which has room for 64 KiB.
+# A slice with its object takes at most 195 bytes of a column, which has room for 64 KiB.
 _SLICES_A_RECORD = 330
 _NAME = re.compile(re.escape(PREFIX) + r"([0-9]{20})-([0-9a-f]{16})")
 

@@ -53,6 +53,8 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
         tombstones_us: when a compaction last removed the values that its tombstones delete, or 0
             if it has no such tombstones.
         has_unreadable: a compaction found a batch in it that cannot be unpacked.
+        end_index: the index after that of its last message's position, or 0 if it was written
+            below feature level 5. With it, the slice can expire without being read [C122].
     """
 
     token: int
@@ -71,6 +73,7 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
     content_bytes: int
     tombstones_us: int = 0
     has_unreadable: bool = False
+    end_index: int = 0
 
     @property
     def place(self) -> tuple[int, int]:

@@ -146,12 +146,17 @@ class TxnRecords(Records, frozen=True, kw_only=True):
 class Cut(Struct, frozen=True, kw_only=True):
     """Moves the start of the channel ``vcid`` forward.
 
-    Kafka readers see the channel from ``offset`` on. Native readers see it from the seq ``before``,
-    which is that of the batch that holds this offset.
+    The messages below the seq ``before`` are removed, and so are those below ``offset``.
     """
 
     before: int  # seq
     offset: int
+
+
+class ExactCut(Cut, frozen=True, kw_only=True):
+    """A cut that also has the seq and index right after the last removed message [C122]."""
+
+    removed_end: tuple[int, int]
 
 
 class Keep(Struct, frozen=True, kw_only=True):

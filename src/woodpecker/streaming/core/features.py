@@ -6,7 +6,7 @@
        etcd says who lives, and records of processes stand still; in buckets they are rewritten rarely
 3      the archive, compaction and retention by size; Kafka's transactions and its consumer protocol
 4      work queues: shared subscriptions and Kafka's share groups
-5      the progress of subscriptions in the log
+5      the progress of subscriptions in the log; where the removed messages of a channel end
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -24,6 +24,7 @@ ANNOUNCED = 2  # from here on all know announcements, and records that say how l
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
 QUEUES = 4
+EXACT_STARTS = 5
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

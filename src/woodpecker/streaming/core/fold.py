@@ -50,6 +50,7 @@ from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Se
 from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.streaming.core.tables.share_groups import ShareGroupTable
 from woodpecker.streaming.core.tables.sizes import SizeTable
+from woodpecker.streaming.core.tables.starts import StartTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 
@@ -96,6 +97,7 @@ class Fold:
     consumer_groups: ConsumerGroupTable = field(default_factory=ConsumerGroupTable)
     queues: QueueTable = field(default_factory=QueueTable)
     share_groups: ShareGroupTable = field(default_factory=ShareGroupTable)
+    starts: StartTable = field(default_factory=StartTable)
 
     @property
     def low(self) -> int:
@@ -201,9 +203,9 @@ class Fold:
     def _apply_retention(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
             case kinds.Trim():
-                self._raise_start(vcid, body.before, 0, meta.tick)
+                self._raise_start(vcid, kinds.Cut(before=body.before, offset=0), meta.tick)
             case kinds.Cut():
-                self._raise_start(vcid, body.before, body.offset, meta.tick)
+                self._raise_start(vcid, body, meta.tick)
             case kinds.Keep():
                 self.vchannels.set_retention(vcid, body.retention_age_s)
             case SetPolicy() if vcid in self.vchannels:
@@ -227,6 +229,7 @@ class Fold:
         self.open.abort_in_channel(vcid, self.sessions)
         self.vchannels.delete(vcid)
         self.kept.pop(vcid, None)
+        self.starts.pop(vcid, None)
         self.open_txns.pop(vcid, None)
         self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)
@@ -237,10 +240,15 @@ class Fold:
         if self.offsets.pop(vcid, None) is not None:
             self.kafka_sessions.drop_channel(vcid)
 
-    def _raise_start(self, vcid: int, before: int, offset: int, tick: int) -> None:
-        if self.vchannels.trim(vcid, before):
-            self.kept.trim(vcid, before)
-        self.offsets.cut(vcid, offset)
+    def _raise_start(self, vcid: int, cut: kinds.Cut, tick: int) -> None:
+        if (counted := self.offsets.get(vcid)) is not None:
+            self.starts.apply(vcid, cut, self.vchannels[vcid].trim_before, counted.start)
+            if isinstance(cut, kinds.ExactCut) and cut.offset == counted.next and not self.archives:
+                # The channel is empty, so its log can be trimmed without moving its start [C57].
+                self.uncopied.pop(vcid, None)
+        if self.vchannels.trim(vcid, cut.before):
+            self.kept.trim(vcid, cut.before)
+        self.offsets.cut(vcid, cut.offset)
         self._drop_below_start(vcid, tick)
 
     def _drop_below_start(self, vcid: int, tick: int) -> None:
@@ -249,7 +257,7 @@ class Fold:
             seq, offset = self.vchannels[vcid].trim_before, self.offsets[vcid].start
             if dropped := self.archives.drop_below(vcid, seq, offset):
                 self.archive_objects.drop_slices(dropped, tick)
-                # A native trim names no offset, and Kafka's start must follow it all the same.
+                # A Trim names no offset, and the first offset must follow it all the same.
                 self.offsets.cut(vcid, dropped[-1].end_offset)
 
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:

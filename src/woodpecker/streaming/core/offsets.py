@@ -33,7 +33,7 @@ class Offsets(Struct, frozen=True, kw_only=True):
     Attributes:
         next: the offset of the next message.
         newest_ms: the newest create time so far. It only grows.
-        start: Kafka clients see nothing below this offset, because they deleted those records.
+        start: the messages below this offset are removed.
     """
 
     next: int = 0

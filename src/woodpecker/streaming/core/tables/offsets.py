@@ -18,6 +18,6 @@ class OffsetTable(Table[int, Offsets]):
         self[vcid] = counted(self[vcid], meta, delivered(meta.column.body, meta.count))
 
     def cut(self, vcid: int, start: int) -> None:
-        """Hide the offsets below ``start`` from Kafka clients."""
+        """Remove the offsets below ``start``."""
         if vcid in self and start > self[vcid].start:
             self[vcid] = structs.replace(self[vcid], start=start)

@@ -31,6 +31,18 @@ _Rows = tuple[tuple[int, int, V], ...]
 class QueueTable(Table[tuple[int, str], QueueRow]):
     """Holds each queue by the vcid of its channel and its name."""
 
+    # The index is built when it is first needed. As a slot it is neither copied nor stored.
+    __slots__ = ("_names",)
+    _names: dict[int, list[str]]
+
+    def of_channel(self, vcid: int) -> list[QueueRow]:
+        """Return the queues of one channel."""
+        if not hasattr(self, "_names"):
+            self._names = {}
+            for channel, name in self:
+                self._names.setdefault(channel, []).append(name)
+        return [self[vcid, name] for name in self._names.get(vcid, ()) if (vcid, name) in self]
+
     def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
         """Change the queue that the record names, if its channel exists."""
         key = (record.channel, record.name)
@@ -38,6 +50,8 @@ class QueueTable(Table[tuple[int, str], QueueRow]):
         if isinstance(record, StartQueue):
             if record.channel in channels:
                 self[key] = started(row, record, tick)
+                if row is None and hasattr(self, "_names"):
+                    del self._names
         elif row is None:
             return
         elif isinstance(record, DeleteQueue):

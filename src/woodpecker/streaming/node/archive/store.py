@@ -41,6 +41,7 @@ from woodpecker.streaming.core.archive_records import (
     Replacement,
     Slice,
 )
+from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 from woodpecker.streaming.node.sequencer import Sequencer
@@ -202,7 +203,12 @@ class ArchiveStore:
 
     def new_slice(self, vcid: int) -> SliceWriter:
         """Begin a slice of a channel."""
-        return SliceWriter(vcid, self._settings.archive_block_bytes, self.compression)
+        return SliceWriter(
+            vcid,
+            self._settings.archive_block_bytes,
+            self.compression,
+            has_end_index=self._sequencer.fold.features >= EXACT_STARTS,
+        )
 
     @contextmanager
     def new_object(self) -> Iterator[NewObject]:
