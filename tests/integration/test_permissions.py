@@ -138,6 +138,10 @@ open_shared = of_channel(work_frames.OpenShared, name="s", start=Start(form=Star
 open_cursor = of_channel(requests.OpenCursor, cursor="c", start=Start(form=StartForm.EARLIEST))
 
 
+def scope_subscription(service):
+    return requests.ScopeSubscription(name=TOPIC, vcid=service.channel.vcid, subscription="c")
+
+
 async def commit_cursor(service):
     state = await call(service, "member", open_cursor(service))
     fields = {"cursor": "c", "generation": state.generation, "done": state.done}
@@ -252,6 +256,7 @@ GRPC = {
     "ListChannels": (ANY_GRANT, fixed(requests.ListChannels(), has_topic)),
     "GetReadPoint": (ANY_GRANT, unary(of_channel(requests.GetReadPoint))),
     "DescribeTransaction": (ANY_USER, fixed(requests.DescribeTransaction(**TRANSACTION))),
+    "ScopeSubscription": (READ, unary(scope_subscription)),
     "OpenCursor": (READ, unary(open_cursor)),
     "CommitCursor": (READ, unary(commit_cursor)),
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),

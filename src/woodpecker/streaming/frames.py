@@ -377,6 +377,7 @@ class MapChange:
     """Coordinator: the map, whole (``since`` None) or what changed since that version.
 
     ``digest``: of the whole map at ``version`` (core/assignment_map.py); a mismatch asks for the whole again.
+    ``grown`` has the vcids of the channels that have gained partitions since that version.
     """
 
     version: MapVersion
@@ -384,6 +385,7 @@ class MapChange:
     digest: str
     since: MapVersion | None = None
     removed: Sequence[str] = ()
+    grown: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -75,6 +75,7 @@ class OpenCursor(Request["CursorState"]):
     """-> CursorState. Creates it at ``start`` if it is not there; ``attach`` raises the generation.
 
     ``attach`` False: only look (NOT_FOUND if it is not there). ``nonce``: of this attach, for repeats.
+    With ``create`` and without ``attach``, a missing subscription is created without a holder.
     """
 
     pchannel: str
@@ -82,6 +83,7 @@ class OpenCursor(Request["CursorState"]):
     cursor: str
     start: Start
     attach: bool = True
+    create: bool = False
     holder: str = ""
     nonce: str = ""
     where: Where = ANYTHING
@@ -236,9 +238,28 @@ class Roll(Request["Done"]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Locate(Request["Channels"]):
-    """-> Channels: those that exist, in any order."""
+    """-> Channels: those that exist, in any order.
+
+    With ``cached``, the coordinator may answer from memory. The partitions of a channel are then
+    current, but its settings may not be.
+    """
 
     names: Sequence[str]
+    cached: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScopeSubscription(Request["Channel"]):
+    """Says whether a subscription belongs to the channel ``name`` or to its partition 0 alone.
+
+    It is refused with LATER while subscriptions are being copied to new partitions. Partitions
+    beyond those in the reply will therefore inherit what the caller did before it asked [C152].
+    """
+
+    name: str
+    vcid: int
+    subscription: str
+    is_single: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

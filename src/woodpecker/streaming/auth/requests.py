@@ -98,8 +98,9 @@ async def _ask_as(
             return await _list(authorizer, principal, request, ask)
         case requests.CreateChannel():
             return await _create(authorizer, request, ask)
-        case requests.ChangeChannel(name=name) | requests.DeleteChannel(name=name):
-            await _check(authorizer, Right.MANAGE, name, ask)
+        case requests.ChangeChannel() | requests.DeleteChannel() | requests.ScopeSubscription():
+            right = Right.READ if isinstance(request, requests.ScopeSubscription) else Right.MANAGE
+            await _check(authorizer, right, request.name, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
                 await _check(authorizer, Right.WRITE, name, ask)

@@ -12,20 +12,26 @@ import logging
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
+from woodpecker.core.ids import check_name
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.coordinator.directory import Directory
+from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
 from woodpecker.streaming.core import topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked, policy_of
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.requests import AppendControl, ChangeChannel
+from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
+
+TURN_WAIT_S = 1.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -38,13 +44,20 @@ class Changes:
     """
 
     def __init__(
-        self, records: StreamRecords, runtime: Runtime, owners: Owners, partitions: Partitions
+        self,
+        records: StreamRecords,
+        runtime: Runtime,
+        owners: Owners,
+        partitions: Partitions,
+        directory: Directory,
     ) -> None:
         self.to_repair: dict[str, None] = {}
         self._records = records
         self._runtime = runtime
         self._owners = owners
         self._partitions = partitions
+        self._directory = directory
+        self._inheriting = Inheriting(records, owners, partitions)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._unsettled: set[str] = set()  # those whose running change may have sent a policy
 
@@ -55,18 +68,65 @@ class Changes:
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
             try:
-                return await self._apply(request)
+                return await self._cover(await self._apply(request))
             except (Refused, WoodpeckerError, asyncio.CancelledError):
-                if request.name in self._unsettled:
+                if request.name in self._unsettled or request.partitions is not None:
                     self.to_repair[request.name] = None
                 raise
             finally:
                 self._unsettled.discard(request.name)
+                self._directory.forget(request.name)
+
+    async def scope(self, request: ScopeSubscription) -> VchannelRecord:
+        """Note which partitions a subscription is for, between two changes of its channel [C152].
+
+        Raises: Refused: LATER while the channel is being changed; NOT_FOUND, INVALID. Unavailable.
+        """
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != request.vcid or before.state is not Life.ACTIVE:
+                raise no_channel(request.name)
+            after = scoped(before, request.subscription, is_single=request.is_single)
+            if len(after.single_subscriptions) > MOST_SINGLES:
+                text = (
+                    f"{MOST_SINGLES:,} subscriptions are for partition 0 alone: delete some, or "
+                    f"subscribe to the whole channel {request.name!r}"
+                )
+                raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+            return after
+
+        if request.is_single:
+            check_name(request.subscription, "subscription")
+        turn = self._turns.setdefault(request.name, asyncio.Lock())
+        try:
+            async with asyncio.timeout(TURN_WAIT_S):
+                await turn.acquire()
+        except TimeoutError:
+            text = f"channel {request.name!r} is being changed"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
+        try:
+            known = await self._directory.recall(request.name)
+            if (wanted := decide(known)) == known:
+                return wanted
+            try:
+                return (await self._records.change(VCHANNELS.key(request.name), decide)).record
+            finally:
+                self._directory.forget(request.name)
+        finally:
+            turn.release()
+
+    async def _cover(self, record: VchannelRecord) -> VchannelRecord:
+        """Announce added partitions, and give them any subscription that they still lack [C151]."""
+        if not needs_cover(record):
+            return record
+        self._directory.forget(record.name)
+        self._directory.announce(record.vcid)
+        return await self._inheriting.cover(record)
 
     async def repair(self, name: str) -> None:
         """Undo an interrupted change of policy, and remove an age that breaks C37."""
         record = (await self._records.load(VCHANNELS.key(name))).record
-        if record is not None and record.state in (Life.CREATING, Life.ACTIVE):
+        if record is not None and not record.topic and record.state in (Life.CREATING, Life.ACTIVE):
             await self.apply(ChangeChannel(name=name))
         del self.to_repair[name]
 
@@ -172,6 +232,7 @@ class Changes:
         if count > record.partitions:
             await self._partitions.check(record.name, count)
             await self._partitions.make(record, record.partitions, count)
+            await self._inheriting.prepare(record, count)
         return count
 
     async def _keep(self, record: VchannelRecord, age_s: int | None) -> None:

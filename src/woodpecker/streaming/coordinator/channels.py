@@ -14,6 +14,7 @@ from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.directory import Directory
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
@@ -25,6 +26,7 @@ from woodpecker.streaming.coordinator.policies import (
     send_policy,
 )
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.inheritance import needs_cover
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -45,10 +47,10 @@ from woodpecker.streaming.requests import (
     ListCursors,
     Locate,
     Request,
+    ScopeSubscription,
 )
 
 VCID_BLOCK = 1_000
-LOOKS_AT_ONCE = 64
 LIST_LIMIT = 10_000
 FINISH_AT_ONCE = 16
 FINISH_AGAIN_MS = 2_000.0
@@ -73,6 +75,7 @@ class ChannelManager:
     Args:
         pchannels: returns the current pchannels by name.
         maker: creates more pchannels.
+        announce: tells all clients that the channel with this vcid has gained partitions.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class ChannelManager:
         owners: Owners,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         maker: Pchannels,
+        announce: Callable[[int], None],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -89,7 +93,7 @@ class ChannelManager:
         self._placing = Placing(context.runtime, pchannels, limit, maker)
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
-        self._looks = asyncio.Semaphore(LOOKS_AT_ONCE)
+        self._directory = Directory(context, announce)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self._partitions = Partitions(
             context.records,
@@ -98,7 +102,9 @@ class ChannelManager:
             self._delete_partition,
             self._placing.spread,
         )
-        self._changes = Changes(context.records, context.runtime, owners, self._partitions)
+        self._changes = Changes(
+            context.records, context.runtime, owners, self._partitions, self._directory
+        )
 
     @property
     def counts(self) -> Mapping[str, int]:
@@ -109,7 +115,8 @@ class ChannelManager:
 
     async def locate(self, request: Locate) -> Channels:
         """Return those of the named channels that exist. Raises: Unavailable."""
-        found = await asyncio.gather(*[self._look(name) for name in request.names])
+        look = self._directory.recall if request.cached else self._directory.load
+        found = await asyncio.gather(*map(look, request.names))
         return Channels(channels=[_told(record) for record in found if record is not None])
 
     async def list(self, request: ListChannels) -> Channels:
@@ -132,11 +139,6 @@ class ChannelManager:
         shown = [_told(record) for record in found[:limit]]
         return Channels(channels=shown, more=len(found) > limit)
 
-    async def _look(self, name: str) -> VchannelRecord | None:
-        async with self._looks:
-            record = (await self._records.load(VCHANNELS.key(name))).record
-        return record if record is not None and record.state is Life.ACTIVE else None
-
     # --- creating ---
 
     async def create(self, request: CreateChannel) -> Channel:
@@ -154,12 +156,23 @@ class ChannelManager:
         if request.partitions != 1 or request.own_log or request.name.startswith("_"):
             await self._check_level()
             await self._partitions.check(request.name, request.partitions)
+        await self._check_hides_nothing(request.name)
         made = await self._made(request)
         if request.exist_ok or (request.request and made.request == request.request):
             return _told(made)
         raise _refused(
             ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
         )
+
+    async def _check_hides_nothing(self, name: str) -> None:
+        """Refuse a new channel ``orders:0`` if that name means partition 0 of ``orders``."""
+        topic, _, number = name.rpartition(":")
+        if not topic or number != "0" or await self._directory.load(name) is not None:
+            return
+        record = await self._directory.load(topic)
+        if record is not None and not record.topic:
+            text = f"{name!r} is partition 0 of channel {topic!r}: open it, or use another name"
+            raise _refused(ErrorCode.EXISTS, text)
 
     async def _check_level(self) -> None:
         if await find_level(self._records) < COUNTING:
@@ -202,6 +215,7 @@ class ChannelManager:
             attributes=request.attributes,
             epoch=self._placing.epoch_after(seen.record, pchannel),
             partitions=request.partitions,
+            covered=request.partitions,
             own_log=request.own_log,
             topic=topic,
         )
@@ -275,6 +289,10 @@ class ChannelManager:
         await self._check_level()
         return _told(await self._changes.apply(await allowed_by_level(self._records, request)))
 
+    async def scope(self, request: ScopeSubscription) -> Channel:
+        """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
+        return _told(await self._changes.scope(request))
+
     # --- finishing ---
 
     async def _finish(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
@@ -288,6 +306,9 @@ class ChannelManager:
             raise OutcomeUnknown(
                 f"channel {name!r}: the change has begun and will be finished later: {error}"
             ) from error
+        finally:
+            if seen.record is None or seen.record.state in (Life.DELETING, Life.DELETED):
+                self._directory.forget(name)
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
         record = seen.record
@@ -393,7 +414,7 @@ class ChannelManager:
                     if record.state in (Life.CREATING, Life.DELETING):
                         self._unfinished[record.name] = None
                     has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
-                    if has_wrong_age or record.is_policy_unsettled:
+                    if has_wrong_age or record.is_policy_unsettled or needs_cover(record):
                         self._changes.to_repair[record.name] = None
                 start_after = page[-1].record.name
                 # Yield, because an in-memory store never lets other tasks run.

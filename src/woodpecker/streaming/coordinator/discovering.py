@@ -63,6 +63,10 @@ class Publisher:
             self._pending[entry.pchannel] = entry
             self._has_pending.set()
 
+    def announce_growth(self, vcid: int) -> None:
+        """Tell all clients at once that a channel has gained partitions."""
+        self._publish(grown=(vcid,))
+
     async def run(self) -> None:
         """Publish until cancelled."""
         while True:
@@ -70,7 +74,7 @@ class Publisher:
             await self._runtime.sleep_ms(GATHER_MS)
             self._publish()
 
-    def _publish(self) -> None:
+    def _publish(self, grown: tuple[int, ...] = ()) -> None:
         version = MapVersion(epoch=self._epoch, counter=self.map.version.counter + 1)
         before, self.map = self.map, self.map.changed(version, self._pending.values())
         self._steps.append(
@@ -79,6 +83,7 @@ class Publisher:
                 entries=tuple(self._pending.values()),
                 digest=self.map.digest,
                 since=before.version,
+                grown=grown,
             )
         )
         self._pending = {}

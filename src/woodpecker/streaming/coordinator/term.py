@@ -55,7 +55,9 @@ class CoordinatorTerm:
         self.assigner = Assigner(context, self.membership, self.balancer, self.publisher)
         self.pchannels = Pchannels(context, self.assigner.adopt, self._fit_nodes)
         owners = Owners(context, self.assigner.record)
-        self.channels = ChannelManager(context, owners, self.assigner.records, self.pchannels)
+        self.channels = ChannelManager(
+            context, owners, self.assigner.records, self.pchannels, self.publisher.announce_growth
+        )
         self.broadcasts = BroadcastManager(context, owners)
         operations = Operations(context, self.membership, self.assigner, self.balancer)
         self.handlers: Mapping[type[Request[Any]], Handler] = {
@@ -64,6 +66,7 @@ class CoordinatorTerm:
             requests.CreateChannel: self.channels.create,
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,
+            requests.ScopeSubscription: self.channels.scope,
             requests.DescribeCluster: operations.describe,
             requests.Move: operations.move,
             requests.Freeze: operations.freeze,

@@ -128,6 +128,10 @@ class VchannelRecord:
     policy_version: int = 0  # raised before a policy is sent to the partitions
     # The partitions may have another policy than the attributes ask for, until it is sent again.
     is_policy_unsettled: bool = False
+    # How many partitions are known to have the channel's subscriptions. Earlier versions left it 0.
+    covered: int = 0
+    # The subscriptions that were made for partition 0 alone while there was no other [C150].
+    single_subscriptions: tuple[str, ...] = ()
 
 
 MOST_PARTITIONS = 10_000  # of one topic

@@ -62,18 +62,20 @@ class MapVersion(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., counter: _Optional[int] = ...) -> None: ...
 
 class MapChange(_message.Message):
-    __slots__ = ("version", "entries", "digest", "since", "removed")
+    __slots__ = ("version", "entries", "digest", "since", "removed", "grown")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    GROWN_FIELD_NUMBER: _ClassVar[int]
     version: MapVersion
     entries: _containers.RepeatedCompositeFieldContainer[MapEntry]
     digest: str
     since: MapVersion
     removed: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, version: _Optional[_Union[MapVersion, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[MapEntry, _Mapping]]] = ..., digest: _Optional[str] = ..., since: _Optional[_Union[MapVersion, _Mapping]] = ..., removed: _Optional[_Iterable[str]] = ...) -> None: ...
+    grown: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, version: _Optional[_Union[MapVersion, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[MapEntry, _Mapping]]] = ..., digest: _Optional[str] = ..., since: _Optional[_Union[MapVersion, _Mapping]] = ..., removed: _Optional[_Iterable[str]] = ..., grown: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("pchannel", "term", "kind", "resend_map")
@@ -88,10 +90,24 @@ class Report(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., resend_map: bool = ...) -> None: ...
 
 class LocateRequest(_message.Message):
-    __slots__ = ("names",)
+    __slots__ = ("names", "cached")
     NAMES_FIELD_NUMBER: _ClassVar[int]
+    CACHED_FIELD_NUMBER: _ClassVar[int]
     names: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, names: _Optional[_Iterable[str]] = ...) -> None: ...
+    cached: bool
+    def __init__(self, names: _Optional[_Iterable[str]] = ..., cached: bool = ...) -> None: ...
+
+class ScopeSubscriptionRequest(_message.Message):
+    __slots__ = ("name", "vcid", "subscription", "is_single")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    IS_SINGLE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcid: int
+    subscription: str
+    is_single: bool
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., subscription: _Optional[str] = ..., is_single: bool = ...) -> None: ...
 
 class Attribute(_message.Message):
     __slots__ = ("name", "value")

@@ -426,7 +426,7 @@ class TransactionState(_message.Message):
     def __init__(self, state: _Optional[str] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class OpenCursorRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "cursor", "start", "attach", "holder", "nonce", "where")
+    __slots__ = ("pchannel", "vcid", "cursor", "start", "attach", "holder", "nonce", "where", "create")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -435,6 +435,7 @@ class OpenCursorRequest(_message.Message):
     HOLDER_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
+    CREATE_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     cursor: str
@@ -443,7 +444,8 @@ class OpenCursorRequest(_message.Message):
     holder: str
     nonce: str
     where: _values_pb2.Where
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., attach: bool = ..., holder: _Optional[str] = ..., nonce: _Optional[str] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ...) -> None: ...
+    create: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., attach: bool = ..., holder: _Optional[str] = ..., nonce: _Optional[str] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., create: bool = ...) -> None: ...
 
 class PositionRange(_message.Message):
     __slots__ = ("first", "last")

@@ -387,7 +387,11 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         requests.ListEnds(pchannel="p0", after=4),
         requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
-    (requests.Locate(names=["orders", "x"]), requests.Channels(channels=[_CHANNEL], more=True)),
+    (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
+    (
+        requests.Locate(names=["orders", "x"], cached=True),
+        requests.Channels(channels=[_CHANNEL], more=True),
+    ),
     (
         requests.CreateChannel(
             name="orders",

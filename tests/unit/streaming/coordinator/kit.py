@@ -27,7 +27,9 @@ from woodpecker.streaming.requests import (
     ControlWritten,
     CursorList,
     DescribeCluster,
+    ListQueues,
     NodeInfo,
+    QueueReports,
     Release,
     Request,
 )
@@ -170,6 +172,8 @@ class FakeNode:
 
     async def handle(self, request: Request[Reply]) -> Reply:
         self.requests.append(request)
+        if isinstance(request, ListQueues):
+            return QueueReports(queues=[])  # type: ignore[return-value]
         return CursorList(cursors=[])  # type: ignore[return-value]
 
     def _assign(self, request: Assign) -> PchannelStatus:

@@ -32,7 +32,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
     Raises: Refused, WoodpeckerError.
     """
     await channel_of(serving, request.vcid)
-    if not request.attach:
+    if not (request.attach or request.create):
         return _state(request, _record_of(await _find(serving.log, request)))
     with ExitStack() as holds:
         return await _attach(serving, request, holds)
@@ -63,6 +63,8 @@ async def _attach(
             nonce=request.nonce,
             where=request.where,
         )
+        if not request.attach:
+            wanted = found or CursorRecord(done=start or Position(0), where=request.where)
         if isinstance(wanted, Refusal):
             raise Refused(wanted)
         if wanted == found or await _write(serving, request, cursor, wanted):

@@ -1,0 +1,193 @@
+"""Copies a channel's subscriptions and queues to its added partitions.
+
+``core/inheritance.py`` has the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from msgspec import structs
+
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming import requests
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
+from woodpecker.streaming.core import inheritance
+from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.records import VchannelRecord, partition_name
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.values import Start, StartForm, Where
+from woodpecker.streaming.metadata.store import StreamRecords
+
+Reply = TypeVar("Reply")
+# The filter of each ordinary subscription and the settings of each queue, by name.
+Subscriptions = dict[str, Where | QueueSettings]
+
+_EARLIEST = Start(form=StartForm.EARLIEST)
+
+
+class Inheriting:
+    """Carries out both passes of C151. Each is safe to repeat, and may raise Refused."""
+
+    def __init__(self, records: StreamRecords, owners: Owners, partitions: Partitions) -> None:
+        self._records = records
+        self._owners = owners
+        self._partitions = partitions
+
+    async def prepare(self, topic: VchannelRecord, count: int) -> None:
+        """Give the partitions that no client knows yet exactly the channel's subscriptions."""
+        partitions = await self._in_order(topic, count)
+        added = partitions[topic.partitions :]
+        wanted, _ = await self._survey(partitions[: topic.partitions])
+        found = await self._list(added)
+        for partition, own in zip(added, found, strict=True):
+            for name in inheritance.outdated(own, wanted):
+                await self._delete(partition, name, own.pop(name))
+        await self._fill(added, found, wanted)
+
+    async def cover(self, topic: VchannelRecord) -> VchannelRecord:
+        """Add the subscriptions that any partition lacks, and return the channel's new record."""
+        partitions = await self._in_order(topic, topic.partitions)
+        wanted, found = await self._survey(partitions)
+        if wanted:
+            await self._fill(partitions, found, wanted)
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != topic.vcid:
+                raise _deleted(topic)
+            return inheritance.covered(before, topic.partitions)
+
+        return (await self._records.change(VCHANNELS.key(topic.name), decide)).record
+
+    async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
+        by_name = {one.name: one for one in (topic, *await self._partitions.of(topic))}
+        try:
+            return [by_name[partition_name(topic.name, number)] for number in range(count)]
+        except KeyError:
+            raise _deleted(topic) from None
+
+    async def _survey(
+        self, partitions: Sequence[VchannelRecord]
+    ) -> tuple[Subscriptions, list[Subscriptions]]:
+        """Return the whole channel's subscriptions and, if it has any, those of each partition."""
+        topic = partitions[0]
+        # Partition 0 is read first, because clients create a subscription there last.
+        found = await self._list([topic])
+        if not found[0]:
+            return {}, []
+        found += await self._list(partitions[1:])
+        gaps = sorted({inheritance.first_gap(name, found) for name in found[0]})
+        # A channel's original partitions are created before its partition 0.
+        original = [
+            gap
+            for gap in gaps
+            if gap < (topic.covered or topic.partitions)
+            and await self._created_at(partitions[gap]) <= await self._created_at(topic)
+        ]
+        return inheritance.of_whole_channel(topic, found, original), found
+
+    async def _created_at(self, partition: VchannelRecord) -> int:
+        """Return the tick of a partition's creation, which a repeat of that request reports."""
+
+        def make(term: int) -> requests.AppendControl:
+            return requests.AppendControl(
+                pchannel=partition.pchannel,
+                term=term,
+                kind="vc-create",
+                vcid=partition.vcid,
+                name=partition.name,
+                retention_age_s=partition.retention_age_s,
+            )
+
+        return (await self._owners.call(partition.pchannel, make)).position.tick
+
+    async def _list(self, partitions: Sequence[VchannelRecord]) -> list[Subscriptions]:
+        return await in_waves(self._subscriptions_of, partitions, MADE_AT_ONCE)
+
+    async def _subscriptions_of(self, partition: VchannelRecord) -> Subscriptions:
+        pchannel, vcid = partition.pchannel, partition.vcid
+        cursors = await self._ask(partition, requests.ListCursors(pchannel=pchannel, vcid=vcid))
+        found: Subscriptions = {one.cursor: one.where for one in cursors.cursors}
+        try:
+            queues = await self._ask(partition, requests.ListQueues(pchannel=pchannel, vcid=vcid))
+        except Refused as error:
+            # A member from before work queues does not know the request.
+            if error.refusal.kind is ErrorCode.INVALID:
+                return found
+            raise
+        for queue in queues.queues:
+            settings = {name: getattr(queue, name) for name in QueueSettings.__struct_fields__}
+            found[queue.name] = QueueSettings(**settings)
+        return found
+
+    async def _fill(
+        self,
+        partitions: Sequence[VchannelRecord],
+        found: Sequence[Subscriptions],
+        wanted: Subscriptions,
+    ) -> None:
+        missing = (
+            (partition, name, definition)
+            for partition, own in zip(partitions, found, strict=True)
+            for name, definition in wanted.items()
+            if name not in own
+        )
+        await in_waves(lambda one: self._create(*one), missing, MADE_AT_ONCE)
+
+    async def _create(
+        self, partition: VchannelRecord, name: str, definition: Where | QueueSettings
+    ) -> None:
+        if isinstance(definition, Where):
+            await self._create_cursor(partition, name, definition)
+            return
+        request = requests.CreateQueue(
+            pchannel=partition.pchannel,
+            vcid=partition.vcid,
+            name=name,
+            start=_EARLIEST,
+            **structs.asdict(definition),
+        )
+        await self._ask(partition, request)
+
+    async def _create_cursor(self, partition: VchannelRecord, name: str, where: Where) -> None:
+        request = requests.OpenCursor(
+            pchannel=partition.pchannel,
+            vcid=partition.vcid,
+            cursor=name,
+            start=_EARLIEST,
+            where=where,
+            attach=False,
+            create=True,
+        )
+        try:
+            await self._ask(partition, request)
+        except Refused as error:
+            if error.refusal.kind is not ErrorCode.NOT_FOUND:
+                raise
+            # A member of an earlier version creates a subscription only by attaching to it.
+            await self._ask(partition, replace(request, attach=True))
+
+    async def _delete(
+        self, partition: VchannelRecord, name: str, definition: Where | QueueSettings
+    ) -> None:
+        pchannel, vcid = partition.pchannel, partition.vcid
+        if isinstance(definition, Where):
+            await self._ask(
+                partition, requests.DeleteCursor(pchannel=pchannel, vcid=vcid, cursor=name)
+            )
+        else:
+            await self._ask(
+                partition, requests.RemoveQueue(pchannel=pchannel, vcid=vcid, name=name)
+            )
+
+    async def _ask(self, partition: VchannelRecord, request: requests.Request[Reply]) -> Reply:
+        return await self._owners.call(partition.pchannel, lambda _term: request)
+
+
+def _deleted(topic: VchannelRecord) -> Refused:
+    text = f"channel {topic.name!r} was deleted while partitions were added to it"
+    return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
