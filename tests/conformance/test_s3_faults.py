@@ -162,6 +162,14 @@ async def test_parts_of_a_stream_are_sent_again(make, proxy):
     assert await read(make(), "s") == b"".join(parts)
 
 
+async def test_a_part_that_times_out_is_sent_again(make, proxy):
+    proxy.add(FaultRule(fault=Fault.DELAY, methods=("PUT",), delay_ms=4000, times=1))
+    store = make(proxy.endpoint, timeout_ms=3000)
+    assert await store.write_stream("s", stream([b"x" * MIB] * 9)) == 9 * MIB
+    assert proxy.injected[Fault.DELAY] == 1
+    assert await read(make(), "s") == b"x" * 9 * MIB
+
+
 async def test_wrong_credentials_say_what_to_set(make):
     store = make(secret_access_key="wrong")
     for call in (

@@ -4,7 +4,9 @@ what ``core/collect.py`` proves that nothing can refer to any more.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from itertools import chain
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
@@ -22,7 +24,7 @@ from woodpecker.core.collect import (
 )
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import Manifest, Segment
-from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.observability.names import Counter, Span
 from woodpecker.segments.base import SegmentRef, SegmentStore
 from woodpecker.storage.base import ObjectInfo, ObjectStore
@@ -53,7 +55,7 @@ async def collect_log(
 
 async def _collect_objects(env: Environment, manifest: Manifest, objects: ObjectStore) -> int:
     count = 0
-    async for batch in _batches(objects, keys.log_prefix(manifest.log_id)):
+    async for batch in _batches(_pages(objects, manifest)):
         items = [(info.key, item) for info in batch if (item := item_of(info)) is not None]
         collector = await _collector(env, manifest, [item for _, item in items])
         for key, item in items:
@@ -75,9 +77,31 @@ def _older(env: Environment, manifest: Manifest, where: str) -> Corrupt:
     )
 
 
-async def _batches(objects: ObjectStore, prefix: str) -> AsyncIterator[list[ObjectInfo]]:
+async def _pages(objects: ObjectStore, manifest: Manifest) -> AsyncIterator[Sequence[ObjectInfo]]:
+    """List a log's objects in one listing or, where that fails, segment by segment.
+
+    A bucket with versioning keeps a delete marker for each deleted block, and a listing that crosses
+    millions of them times out. One segment has few enough, but costs a request of its own.
+    """
+    log_id, last = manifest.log_id, ""
+    with suppress(Unavailable):
+        async for page in objects.list(keys.log_prefix(log_id)):
+            last = page[-1].key if page else last
+            yield page
+        return
+    # The segment after the last one is listed too, because it would reveal outdated metadata.
+    segments = (keys.segment_prefix(log_id, one) for one in range(manifest.next_segment_id + 1))
+    others = keys.pages_prefix(log_id), keys.registers_prefix(log_id), keys.sealed_prefix(log_id)
+    for prefix in chain(segments, others):
+        is_begun = last.startswith(prefix)
+        if is_begun or prefix > last:
+            async for page in objects.list(prefix, start_after=last if is_begun else ""):
+                yield page
+
+
+async def _batches(pages: AsyncIterator[Sequence[ObjectInfo]]) -> AsyncIterator[list[ObjectInfo]]:
     batch: list[ObjectInfo] = []
-    async for page in objects.list(prefix):
+    async for page in pages:
         batch.extend(page)
         if len(batch) >= BATCH_OBJECTS:
             yield batch

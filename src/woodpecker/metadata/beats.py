@@ -17,13 +17,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import ClassVar, Generic, TypeVar
 
-from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.errors import Conflict, OutcomeUnknown, WoodpeckerError
 from woodpecker.metadata.presence import Presence
-from woodpecker.runtime.retry import delay_ms
+from woodpecker.runtime.retry import delay_ms, with_retries
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
 GOODBYE_S = 3.0
+GOODBYE_TRIES = 3
 
 R = TypeVar("R")
 
@@ -135,5 +136,11 @@ class Heartbeat(ABC, Generic[R]):
             return
         with contextlib.suppress(WoodpeckerError, TimeoutError):
             async with asyncio.timeout(GOODBYE_S):
-                await self._write(farewell, reload=check and self._is_unsure)
+                # Without the farewell, a successor has to wait until the session times out.
+                await with_retries(
+                    self._runtime,
+                    lambda: self._write(farewell, reload=check and self._is_unsure),
+                    OutcomeUnknown,
+                    tries=GOODBYE_TRIES,
+                )
                 await self._presence.end()

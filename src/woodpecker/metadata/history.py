@@ -7,20 +7,17 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection
-from contextlib import suppress
-from functools import partial
 
 from woodpecker.codec import keys, records
 from woodpecker.core.manifest import Manifest, PageRef, Segment
 from woodpecker.core.register import Register
-from woodpecker.errors import AlreadyExists, Corrupt, OutcomeUnknown, Unavailable
-from woodpecker.runtime.retry import with_retries
+from woodpecker.errors import Corrupt
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.creating import ensure_object
 
 CACHED_PAGES = 64
 REGISTER_INLINE_BYTES = 32 << 10
-CREATE_TRIES = 8
 
 
 class History:
@@ -121,7 +118,7 @@ class History:
         first_id = first.first_segment if isinstance(first, PageRef) else first.id
         last_id = last.last_segment if isinstance(last, PageRef) else last.id
         key = keys.page(log_id, level, first_id, last_id, digest)
-        await self._create(key, data)
+        await ensure_object(self._objects, self._runtime, key, data)
         return PageRef(
             key=key,
             level=level,
@@ -152,16 +149,8 @@ class History:
         if len(data) <= REGISTER_INLINE_BYTES:
             return register, None
         key = keys.register(log_id, segment_id, records.digest_of(data), is_anchor=is_anchor)
-        await self._create(key, data)
+        await ensure_object(self._objects, self._runtime, key, data)
         return Register(), key
-
-    async def _create(self, key: str, data: bytes) -> None:
-        create = partial(self._objects.create, key, data)
-        # The key is named after the content, so an object that is there holds the same bytes.
-        with suppress(AlreadyExists):
-            await with_retries(
-                self._runtime, create, OutcomeUnknown, Unavailable, tries=CREATE_TRIES
-            )
 
 
 def _bytes(item: Segment | PageRef) -> int:

@@ -2,7 +2,7 @@
 
 Keys are relative to the store's root prefix: ASCII, parts joined by ``/``. Adapters translate every
 error of their SDK into the ones below, in one place, and quote what the service said without its secrets. They
-never retry a conditional write by themselves: the caller knows how to find out what became of it. After a time-out,
+never retry a conditional write that may have arrived: the caller can find out what became of it. After a time-out,
 a cut connection, 409 or 5xx a write is ``OutcomeUnknown``. Listings are sorted and follow every page.
 """
 

@@ -1,7 +1,7 @@
 """S3 and compatible stores, Google Cloud Storage, Azure Blob Storage, OSS and COS, through obstore.
 
 Rules, each against a measured behaviour of the SDK or of a service:
-- Conditional writes are sent once (no retries inside, no multipart); the caller reads back.
+- A conditional write that may have arrived is not sent again (``cloud_policy.py``); the caller reads back.
 - A buffer the SDK gets must never change: it is sent without a copy, perhaps after a cancellation.
 - Only S3 and GCS themselves are trusted to sort listings by bytes. Compatible services, and Azure with
   hierarchical names, put directories first; those are listed whole and sorted here.
@@ -15,31 +15,46 @@ import atexit
 import builtins
 import os
 import threading
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import obstore
 
-from woodpecker.errors import Closed, InvalidRequest, NotFound, Unavailable, WoodpeckerError
+from woodpecker.errors import (
+    Closed,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.runtime.forks import use_threads_of
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import in_waves
 from woodpecker.storage import cloud_config, cloud_errors, cloud_forbidding
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.cloud_policy import TRIES, BucketRequest, RequestPolicy
 from woodpecker.storage.cloud_session import CloudSession
-from woodpecker.storage.cloud_stream import Upload
+from woodpecker.storage.cloud_stream import PART_BYTES, Upload, parts_at_once, read_head
+from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.names import check_key
 from woodpecker.storage.probing import probe_feature
-from woodpecker.storage.retrying import retry
 from woodpecker.storage.url import StoreSettings
 
 if TYPE_CHECKING:
-    from obstore import GetOptions, ObjectMeta, PutMode
+    from obstore import Attributes, GetOptions, ObjectMeta, PutMode, PutResult
 
 PAGE_OBJECTS = 1000
 DELETES_AT_ONCE = 16
+# The SDK does not always say which keys failed, so a bulk delete is repeated in smaller parts.
+DELETE_PART_KEYS = (1000, 16, 1)
+# For its time limit, deleting a key counts like sending this much.
+DELETED_KEY_BYTES = 16 << 10
 DRAIN_MS = 20.0
 EXIT_PAUSE_S = 0.02
 
@@ -66,6 +81,7 @@ class CloudObjectStore:
         self._proven: set[Feature] = set()
         self._runtime = runtime
         self._env = os.environ if env is None else env
+        self._policy = RequestPolicy(runtime, settings.timeout_ms)
         self._session = CloudSession(settings, runtime, self._env, retries=0)
         self._has_conditions = settings.scheme not in cloud_forbidding.SERVICES
         self._creates = (
@@ -108,7 +124,8 @@ class CloudObjectStore:
             start = max(0, info.size + start)
         if length == 0:
             return b"", await self._must_head(key)
-        found = await self._retried(key, lambda store: self._get_range(store, key, start, length))
+        request = BucketRequest("read", key)
+        found = await self._retried(request, partial(self._get_range, request, start, length))
         if found is None:  # the range begins beyond the end
             return b"", await self._must_head(key)
         data, info = found
@@ -149,31 +166,34 @@ class CloudObjectStore:
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
         check_key(key)
-        if self._streams is None:  # parts of a multipart upload may be sent again
-            retries = cloud_config.STREAM_RETRIES
-            self._streams = CloudSession(self._settings, self._runtime, self._env, retries=retries)
         storage_class = self._settings.storage_class
-        upload = Upload(
-            self._runtime,
-            self._streams,
-            self._path(key),
-            {"Storage-Class": storage_class} if storage_class else None,
-            lambda error: self._map_write(error, key, self._session),
-        )
+        attributes: Attributes | None = {"Storage-Class": storage_class} if storage_class else None
         async with self._tracked():
-            return await upload.run(parts)
+            source = aiter(parts)
+            head = await read_head(source)
+            size = sum(map(len, head))
+            if size <= PART_BYTES:
+                await self._overwrite(key, b"".join(head), attributes)
+                return size
+            if self._streams is None:
+                self._streams = CloudSession(
+                    self._settings, self._runtime, self._env, retries=TRIES
+                )
+            map_error = partial(self._map_write, key=key, session=self._session)
+            upload = Upload(self._runtime, self._streams, self._path(key), attributes, map_error)
+            return await upload.run(head, source, parts_at_once(parts))
 
     async def delete(self, keys: Sequence[str]) -> None:
-        paths = [self._path(check_key(key)) for key in keys]
-        if not paths:
-            self._check_open()
-            return
+        self._check_open()
+        left, backoff = [check_key(key) for key in keys], Backoff(self._runtime)
         try:
-            await self._retried(keys[0], lambda store: obstore.delete_async(store, paths))
-        except cloud_errors.BucketNotFound:
-            raise
-        except NotFound:
-            await self._delete_each(paths)  # GCS and Azure stop at the first one that is absent
+            for count in DELETE_PART_KEYS:
+                parts = [left[first : first + count] for first in range(0, len(left), count)]
+                failed = await in_waves(self._delete_part, parts, DELETES_AT_ONCE)
+                left = [key for part in failed for key in part]
+                if not left:
+                    return
+                await backoff.pause()
         except InvalidRequest as error:
             if cloud_errors.lacks_bulk_delete(error, self._settings):
                 raise InvalidRequest(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
@@ -185,7 +205,7 @@ class CloudObjectStore:
             return None
         if feature == "compare_and_swap" and not self._has_conditions:
             return cloud_forbidding.explain_no_swap(self._settings)
-        fault = await probe_feature(self, feature, self._runtime.token())
+        fault = await probe_feature(self, feature, self._runtime)
         if fault is None:
             self._proven.add(feature)
         elif not self._has_conditions:
@@ -198,7 +218,7 @@ class CloudObjectStore:
     async def clock_ms(self) -> int | None:
         key = f"probe/clock-{self._runtime.token()}"
         try:
-            await self.create(key, b"")
+            await ensure_object(self, self._runtime, key, b"")
             info = await self.head(key)
             await self.delete([key])
         except InvalidRequest:  # no right to write: no way to ask
@@ -222,17 +242,41 @@ class CloudObjectStore:
     async def _put(
         self, session: CloudSession, key: str, data: Buffer, mode: PutMode, *, etag: str = ""
     ) -> str:
-        path = self._path(check_key(key))
+        body = frozen(data)
+        attempt = self._put_attempt(session, check_key(key), body, mode, None)
         async with self._tracked():
             try:
-                result = await session.send(
-                    lambda store: obstore.put_async(
-                        store, path, frozen(data), mode=mode, use_multipart=False
-                    )
-                )
+                result = await self._policy.write(key, len(body), attempt)
             except cloud_errors.SDK_ERRORS as error:
                 raise self._map_write(error, key, session, etag=etag) from error
         return self._etag(result["e_tag"], result["version"])
+
+    async def _overwrite(self, key: str, body: bytes, attributes: Attributes | None) -> None:
+        """Write without a condition. The key determines the content, so any try may be repeated."""
+        map_error = partial(self._map_write, key=key, session=self._session)
+        try:
+            await self._policy.send(
+                BucketRequest("write", key, len(body)),
+                self._put_attempt(self._session, key, body, "overwrite", attributes),
+                lambda error: isinstance(map_error(error), Unavailable | OutcomeUnknown),
+            )
+        except cloud_errors.SDK_ERRORS as error:
+            raise map_error(error) from error
+
+    def _put_attempt(
+        self,
+        session: CloudSession,
+        key: str,
+        body: bytes | memoryview,
+        mode: PutMode,
+        attributes: Attributes | None,
+    ) -> Callable[[], Awaitable[PutResult]]:
+        def put(store: cloud_config.SdkStore) -> Awaitable[PutResult]:
+            return obstore.put_async(
+                store, self._path(key), body, mode=mode, attributes=attributes, use_multipart=False
+            )
+
+        return partial(session.send, put)
 
     async def _update_mode(self, key: str, etag: str) -> PutMode:
         if self._settings.scheme != "gs":
@@ -246,10 +290,11 @@ class CloudObjectStore:
 
     async def _head(self, key: str) -> ObjectMeta:
         path = self._path(key)
-        return await self._retried(key, lambda store: obstore.head_async(store, path))
+        request = BucketRequest("read", key)
+        return await self._retried(request, lambda store: obstore.head_async(store, path))
 
     async def _get_range(
-        self, store: cloud_config.SdkStore, key: str, start: int, length: int | None
+        self, request: BucketRequest, start: int, length: int | None, store: cloud_config.SdkStore
     ) -> tuple[Buffer, ObjectInfo] | None:
         options: GetOptions = {}
         if start < 0:
@@ -259,7 +304,9 @@ class CloudObjectStore:
         elif start > 0:
             options["range"] = {"offset": start}
         try:
-            result = await obstore.get_async(store, self._path(key), options=options)
+            result = await obstore.get_async(store, self._path(request.key), options=options)
+            first, end = result.range
+            self._policy.expect_body(request, end - first)
             return memoryview(await result.bytes_async()), self._info(result.meta)
         except cloud_errors.SDK_ERRORS as error:
             if cloud_errors.begins_beyond_end(error):
@@ -276,17 +323,24 @@ class CloudObjectStore:
         """Pages as the service sends them; a listing that breaks goes on or, unsorted, starts again."""
         folder = (self._root + prefix).rpartition("/")[0]  # the SDK takes whole path parts
         stream: AsyncIterator[Sequence[ObjectMeta]] | None = None
+        request = BucketRequest("list", prefix)
+        pages = most_pages = 0
 
         async def next_page(store: cloud_config.SdkStore) -> Sequence[ObjectMeta] | None:
-            nonlocal stream
+            nonlocal stream, pages
             stream = stream or self._list_stream(store, folder, offset)
             try:
                 return await anext(stream, None)
             except BaseException:
                 stream = None  # a broken one does not go on
+                pages = pages if self._sorted else 0
                 raise
 
-        while (metas := await self._retried(f"listing of {folder}/", next_page)) is not None:
+        while (metas := await self._retried(request, next_page)) is not None:
+            pages += 1
+            # Only a new page earns new tries, or a listing that starts again might never end.
+            if pages > most_pages:
+                most_pages, request.failures = pages, 0
             page = [self._info(meta) for meta in metas]
             if page:
                 offset = page[-1].key if self._sorted else ""
@@ -299,34 +353,59 @@ class CloudObjectStore:
         stream = obstore.list(store, folder or None, offset=start, chunk_size=PAGE_OBJECTS)
         return aiter(stream)
 
-    async def _delete_each(self, paths: Sequence[str]) -> None:
-        async def delete_one(path: str) -> None:
-            try:
-                await self._retried(path, lambda store: obstore.delete_async(store, path))
-            except cloud_errors.BucketNotFound:
-                raise
-            except NotFound:
-                return
+    async def _delete_part(self, keys: Sequence[str]) -> Sequence[str]:
+        """Delete keys together. Return those that should be tried again in smaller parts."""
+        paths = [self._path(key) for key in keys]
 
-        for first in range(0, len(paths), DELETES_AT_ONCE):
-            batch = paths[first : first + DELETES_AT_ONCE]
-            await asyncio.gather(*(delete_one(path) for path in batch))
+        def needs_split(error: BaseException) -> bool:
+            is_partial = (
+                isinstance(error, TimeoutError) or cloud_errors.take_apart(error).is_of_one_key
+            )
+            return is_partial and len(keys) > 1
+
+        request = BucketRequest("delete", keys[0], len(keys) * DELETED_KEY_BYTES)
+        try:
+            await self._retried(
+                request, lambda store: obstore.delete_async(store, paths), unless=needs_split
+            )
+        except cloud_errors.BucketNotFound:
+            raise
+        except NotFound:
+            # GCS and Azure stop at the first key that is absent.
+            return keys if len(keys) > 1 else ()
+        except Unavailable as error:
+            cause = error.__cause__ or error
+            if not needs_split(cause):
+                raise
+            deleted = cloud_errors.deleted_paths(cause)
+            return [key for key in keys if self._path(key) not in deleted]
+        return ()
 
     # ------------------------------------------------------------------------------------ plumbing
 
     async def _retried(
-        self, what: str, request: Callable[[cloud_config.SdkStore], Coroutine[Any, Any, T]]
+        self,
+        request: BucketRequest,
+        call: Callable[[cloud_config.SdkStore], Awaitable[T]],
+        *,
+        unless: Callable[[BaseException], bool] = lambda _: False,
     ) -> T:
-        async def attempt() -> T:
-            try:
-                return await self._session.send(request)
-            except cloud_errors.SDK_ERRORS as error:
-                raise cloud_errors.map_read(
-                    error, what, self._settings, is_let_in=self._session.is_let_in
-                ) from error
+        """Read, list or delete, and repeat that after a passing error."""
+
+        def may_repeat(error: Exception) -> bool:
+            return isinstance(self._map_read(error, request), Unavailable) and not unless(error)
 
         async with self._tracked():
-            return await retry(self._runtime, attempt)
+            try:
+                return await self._policy.send(
+                    request, partial(self._session.send, call), may_repeat
+                )
+            except cloud_errors.SDK_ERRORS as error:
+                raise self._map_read(error, request) from error
+
+    def _map_read(self, error: BaseException, request: BucketRequest) -> WoodpeckerError:
+        what = f"listing of /{request.key}" if request.operation == "list" else request.key
+        return cloud_errors.map_read(error, what, self._settings, is_let_in=self._session.is_let_in)
 
     def _map_write(
         self, error: BaseException, key: str, session: CloudSession, *, etag: str = ""

@@ -19,7 +19,9 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, read_pem
+from woodpecker.runtime.retry import LIMIT_MS
 from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
+from woodpecker.storage.cloud_policy import FIRST_THROTTLED_PAUSE_MS
 from woodpecker.storage.cloud_profile import AwsProfile, read_location, read_profile
 from woodpecker.storage.url import StoreSettings
 
@@ -40,8 +42,10 @@ _ARCHIVES: Mapping[str, tuple[str, ...]] = {
     "cos": ("GLACIER", "DEEP_ARCHIVE", "ARCHIVE"),
 }
 
-STREAM_RETRIES = 5
-STREAM_RETRY_TIMEOUT_S = 60
+# The SDK stops retrying once this many time limits have passed since the first try. It signs a
+# request only once, and advises staying below five minutes.
+RETRY_TIME_LIMITS = 4
+LEAST_RETRY_MS = 60_000
 
 
 def open_store(
@@ -65,10 +69,16 @@ def open_store(
             f"{settings.url}: objects in the storage class {settings.storage_class} must be restored before they can "
             "be read: choose a class with immediate access"
         )
-    retry_config = cast(
-        "RetryConfig",
-        {"max_retries": retries, "retry_timeout": timedelta(seconds=STREAM_RETRY_TIMEOUT_S)},
-    )
+    retry_ms = max(LEAST_RETRY_MS, RETRY_TIME_LIMITS * settings.timeout_ms)
+    retry_config: RetryConfig = {
+        "max_retries": retries,
+        "retry_timeout": timedelta(milliseconds=retry_ms),
+        "backoff": {
+            "init_backoff": timedelta(milliseconds=FIRST_THROTTLED_PAUSE_MS),
+            "max_backoff": timedelta(milliseconds=LIMIT_MS),
+            "base": 2,
+        },
+    }
     try:
         if settings.scheme == "s3":
             return _s3(settings, env, retry_config, checksum=checksum)

@@ -38,8 +38,11 @@ _STATUS = re.compile(r"status(?: code)?: (\d{3})\b")
 _CODE = re.compile(r"<Code>([^<]{1,80})</Code>|\(code: (\w{1,80})\)")
 _MESSAGE = re.compile(r"<Message>([^<\n]{1,300})")
 _KIND = re.compile(r"HttpError \{\s*kind: (\w+)")
+_DELETED = re.compile(r"<Deleted>\s*<Key>([^<&]+)</Key>")
 _ENDPOINT = re.compile(r"https?://[^/\s?]+")
 _ASKED = re.compile(r"Error performing \w+ (https?://[^/\s]+)(\S*) in ")
+# S3 answers a request to the wrong region with a 301 without Location, whose status the SDK drops.
+_BARE_REDIRECT = "BareRedirect"
 NO_BULK_DELETE = (
     "it has no bulk delete (POST ?delete): set AWS_DISABLE_BULK_DELETE=true for all processes, "
     "which then delete objects one by one"
@@ -116,6 +119,16 @@ class Failure:
         return f"{where[0] if where else 'the store'}: {line.rpartition(' - ')[2]}"[:300]
 
     @property
+    def is_throttled(self) -> bool:
+        """Whether the service asks for fewer requests."""
+        return self.status in (429, 503) or self.code in ("SlowDown", "ServerBusy")
+
+    @property
+    def is_of_one_key(self) -> bool:
+        """Whether a bulk delete was accepted, and its response names a key that failed."""
+        return self.status in (0, 200) and bool(self.code)
+
+    @property
     def may_pass(self) -> bool:
         """True if the same request may succeed later."""
         if self.status:
@@ -140,6 +153,11 @@ def begins_beyond_end(error: BaseException) -> bool:
     """True if a range was asked for that begins at or behind the object's end."""
     text = str(error)
     return take_apart(error).status == 416 or "StartTooLarge" in text
+
+
+def deleted_paths(error: BaseException) -> set[str]:
+    """Return what a failed bulk delete did delete, if the SDK quotes the response."""
+    return set(_DELETED.findall(str(error)))
 
 
 def may_need_renewal(error: BaseException) -> bool:
@@ -216,10 +234,12 @@ def _map_status(
 ) -> WoodpeckerError | None:
     if isinstance(error, NotSupportedError) or failure.status == 501:
         return InvalidRequest(f"{where}: this store lacks a required feature: {failure.reason}")
-    if 300 <= failure.status < 400 and failure.status != 304:
+    is_bare_redirect = _BARE_REDIRECT in failure.text
+    if is_bare_redirect or (300 <= failure.status < 400 and failure.status != 304):
+        reason = "the request was redirected" if is_bare_redirect else failure.reason
         return InvalidRequest(
-            f"{where}: the bucket is in another region or at another endpoint ({failure.reason}); set region or "
-            "endpoint"
+            f"{where}: the bucket is in another region or at another endpoint ({reason}); set "
+            "region or endpoint, for example by adding ?region=eu-west-1 to the URL"
         )
     if failure.status == 429:
         return Unavailable(f"{where}: {failure.reason}: too many requests; try again later")

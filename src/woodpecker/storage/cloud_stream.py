@@ -1,4 +1,7 @@
-"""Upload of one object from parts with bounded memory: one request if small, else multipart."""
+"""Multipart uploads with bounded memory.
+
+The SDK sends the parts and repeats them by itself, each with the full ``timeout_ms``.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,18 @@ def parts_at_once(parts: AsyncIterable[Buffer]) -> int:
     """Return how many parts of a multipart upload are in flight at once."""
     wanted = parts.at_once_bytes // PART_BYTES if isinstance(parts, WideStream) else 0
     return max(PARTS_AT_ONCE, wanted)
+
+
+async def read_head(source: AsyncIterator[Buffer]) -> list[bytes]:
+    """Read until there is more than ``PART_BYTES``, or until the source ends."""
+    head: list[bytes] = []
+    size = 0
+    async for part in source:
+        head.append(bytes(part))
+        size += len(head[-1])
+        if size > PART_BYTES:
+            break
+    return head
 
 
 class _GaveUp(OSError):
@@ -56,32 +71,13 @@ class Upload:
         self._queue: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=1)
         self._gave_up = False
 
-    async def run(self, parts: AsyncIterable[Buffer]) -> int:
+    async def run(self, head: list[bytes], rest: AsyncIterator[Buffer], at_once: int) -> int:
         """Write the object; return its size in bytes.
 
         Raises:
-            Errors made by ``map_error``, and whatever ``parts`` raises; parts are dropped then.
+            Errors made by ``map_error``, and whatever ``rest`` raises; parts are dropped then.
         Cancellation: parts are dropped.
         """
-        source = aiter(parts)
-        head: list[bytes] = []
-        size = 0
-        async for part in source:
-            head.append(bytes(part))
-            size += len(head[-1])
-            if size > PART_BYTES:
-                return await self._run_multipart(head, source, parts_at_once(parts))
-        await self._mapped(
-            obstore.put_async(
-                self._store, self._path, b"".join(head),
-                attributes=self._attributes, use_multipart=False,
-            )
-        )  # fmt: skip
-        return size
-
-    async def _run_multipart(
-        self, head: list[bytes], rest: AsyncIterator[Buffer], at_once: int
-    ) -> int:
         put = obstore.put_async(
             self._store, self._path, self._feed(),
             attributes=self._attributes, use_multipart=True,

@@ -13,14 +13,17 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import Feature, ObjectStore
+from woodpecker.storage.cloud_policy import TRIES
 
 
 class DeleteRefused(InvalidRequest):
     """The feature works, but the store refused to delete the object with which it was tried."""
 
 
-async def probe_feature(store: ObjectStore, feature: Feature, token: str) -> str | None:
+async def probe_feature(store: ObjectStore, feature: Feature, runtime: Runtime) -> str | None:
     """Try ``feature`` with one object under ``probe/``, removed afterwards; None if it works.
 
     Raises:
@@ -28,9 +31,9 @@ async def probe_feature(store: ObjectStore, feature: Feature, token: str) -> str
         InvalidRequest, NotFound: credentials, rights or bucket.
         Unavailable: the store did not answer.
     """
-    key, works = f"probe/{token}", False
+    key, works = f"probe/{runtime.token()}", False
     try:
-        fault = await _try_feature(store, feature, key)
+        fault = await _try_feature(_Probe(store, runtime, key), feature)
         works = fault is None
     finally:
         if not works:
@@ -45,47 +48,74 @@ async def probe_feature(store: ObjectStore, feature: Feature, token: str) -> str
     return fault
 
 
-async def _try_feature(store: ObjectStore, feature: Feature, key: str) -> str | None:
+class _Probe:
+    """Writes to a key that nobody else knows, and repeats each write until it gets an answer."""
+
+    def __init__(self, store: ObjectStore, runtime: Runtime, key: str) -> None:
+        self.url = store.url
+        self._store = store
+        self._runtime = runtime
+        self._key = key
+
+    async def write(self, data: bytes, etag: str | None = None) -> str | None:
+        """Create the object, or replace version ``etag``. Return its etag, or None if refused."""
+        tries = 0
+
+        async def attempt() -> str:
+            nonlocal tries
+            tries += 1
+            if etag is None:
+                return await self._store.create(self._key, data)
+            return await self._store.replace(self._key, data, etag=etag)
+
+        with suppress(AlreadyExists, Conflict):
+            return await with_retries(
+                self._runtime, attempt, OutcomeUnknown, Unavailable, tries=TRIES
+            )
+        if tries == 1:
+            return None
+        # An earlier try may have taken effect, and be the reason for the refusal.
+        found, info = await self._store.get(self._key)
+        return info.etag if found == data else None
+
+
+async def _try_feature(probe: _Probe, feature: Feature) -> str | None:
     try:
+        etag = await probe.write(b"first")
+        if etag is None:
+            return f"{probe.url} refused to create an object under a new key, as if it existed"
         match feature:
             case "create_if_absent":
-                return await _probe_create(store, key)
+                return await _probe_create(probe)
             case "compare_and_swap":
-                return await _probe_replace(store, key)
+                return await _probe_replace(probe, etag)
         assert_never(feature)
     except OutcomeUnknown as error:
         raise Unavailable(
-            f"{store.url}: no definite answer to whether it honours conditions: {error}; try again"
+            f"{probe.url}: no definite answer to whether it honours conditions: {error}; try again"
         ) from error
 
 
-async def _probe_create(store: ObjectStore, key: str) -> str | None:
-    await store.create(key, b"first")
-    try:
-        await store.create(key, b"second")
-    except AlreadyExists:
+async def _probe_create(probe: _Probe) -> str | None:
+    if await probe.write(b"second") is None:
         return None
     return (
-        f"{store.url} has no create-if-absent: it overwrote an existing object although the request "
+        f"{probe.url} has no create-if-absent: it overwrote an existing object although the request "
         f"said If-None-Match. Two writers could destroy each other's data; use a store that honours "
         f"conditional writes"
     )
 
 
-async def _probe_replace(store: ObjectStore, key: str) -> str | None:
-    stale = await store.create(key, b"first")
-    try:
-        current = await store.replace(key, b"second", etag=stale)
-    except Conflict:
+async def _probe_replace(probe: _Probe, stale: str) -> str | None:
+    current = await probe.write(b"second", stale)
+    if current is None:
         return (
-            f"{store.url} has no compare-and-swap: it refused If-Match with the object's own etag "
+            f"{probe.url} has no compare-and-swap: it refused If-Match with the object's own etag "
             f"(Ceph needs the option quoted_etags=false). Keep metadata elsewhere, or use another store"
         )
-    try:
-        await store.replace(key, b"third", etag=stale)
-    except Conflict:
+    if await probe.write(b"third", stale) is None:
         return None
     return (
-        f"{store.url} has no compare-and-swap: it overwrote version {current} although the request "
+        f"{probe.url} has no compare-and-swap: it overwrote version {current} although the request "
         f"said If-Match {stale}. Keep metadata elsewhere (metadata=...), or use another store"
     )

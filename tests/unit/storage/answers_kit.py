@@ -48,6 +48,7 @@ def serving(answer: Callable[[Request], Answer]):
 
     class Handler(http.server.BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def handle_any(self) -> None:
             body = self.rfile.read(int(self.headers.get("content-length") or 0))
@@ -69,6 +70,7 @@ def serving(answer: Callable[[Request], Answer]):
 
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
+    server.socket.listen(128)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
     answers.endpoint = f"http://127.0.0.1:{server.server_port}"

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import random
+import re
+from datetime import timedelta
+
 import pytest
 from tests.unit.storage.answers_kit import Answer, refusal, serving
 
@@ -13,10 +17,17 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.storage import cloud_config
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.url import parse_store_url
 
-RUNTIME = SystemRuntime()
+
+class WithoutPauses(SystemRuntime):
+    async def sleep_ms(self, delay_ms):
+        await super().sleep_ms(0)
+
+
+RUNTIME = WithoutPauses()
 OPTIONS = {
     "s3": {"access_key_id": "a", "secret_access_key": "b"},
     "az": {"account": "acct", "account_key": "YWJj"},
@@ -64,6 +75,8 @@ async def delete(store):
         ("s3", create, refusal(403, "RequestTimeTooSkewed"), Unavailable, "clock of this machine"),
         ("s3", create, refusal(403, "AccessDenied"), InvalidRequest, "said the service"),
         ("s3", create, refusal(400, "EntityTooLarge"), InvalidRequest, "said the service"),
+        ("s3", create, refusal(301, "PermanentRedirect"), InvalidRequest, "set region"),
+        ("s3", get, refusal(301, "PermanentRedirect"), InvalidRequest, "set region"),
         ("s3", get, refusal(403, "InvalidObjectState"), InvalidRequest, "archived"),
         ("s3", delete, Answer(body=ONE_KEY_DENIED), InvalidRequest, "credentials are refused"),
     ],
@@ -75,6 +88,40 @@ async def test_an_answer_is_told_by_its_code(scheme, work, answer, expected, tex
         with pytest.raises(expected, match=text):
             await work(store)
         await store.close()
+
+
+# The SDK quotes the whole response for the first code, and names only one key for the second.
+@pytest.mark.parametrize(("code", "most_sent"), [("SlowDown", 1050), ("ServiceUnavailable", 2600)])
+async def test_a_bulk_delete_in_which_some_keys_fail_is_repeated_in_smaller_parts(
+    code, most_sent
+) -> None:
+    keys, chance, sent = [f"k/{number}" for number in range(1000)], random.Random(1), []
+    left = set(keys)
+
+    def outcome(key):
+        sent.append(key)
+        if chance.random() < 0.01:
+            return f"<Error><Key>p/{key}</Key><Code>{code}</Code><Message>later</Message></Error>"
+        left.discard(key)
+        return f"<Deleted><Key>p/{key}</Key></Deleted>"
+
+    def answer(request):
+        rows = map(outcome, re.findall("<Key>p/(.*?)</Key>", request.body.decode()))
+        return Answer(body=f"<DeleteResult>{''.join(rows)}</DeleteResult>".encode())
+
+    with serving(answer) as service:
+        store = open_store("s3", service.endpoint)
+        await store.delete(keys)
+        await store.close()
+    assert not left
+    assert len(sent) < most_sent
+
+
+@pytest.mark.parametrize("timeout_ms", [60_000, 120_000])
+def test_the_sdk_has_time_to_repeat_a_part_that_timed_out(timeout_ms) -> None:
+    settings = parse_store_url("s3://bucket", timeout_ms=timeout_ms, **OPTIONS["s3"])
+    config = cloud_config.open_store(settings, {"HOME": "/nonexistent"}, retries=5).retry_config
+    assert config["retry_timeout"] > 3 * timedelta(milliseconds=timeout_ms)
 
 
 async def test_a_bucket_that_wants_checksums_gets_them_from_then_on() -> None:

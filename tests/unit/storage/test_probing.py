@@ -7,6 +7,7 @@ import pytest
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.storage.probing import probe_feature
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
 class Cutting(MemoryObjectStore):
@@ -16,6 +17,7 @@ class Cutting(MemoryObjectStore):
         raise OutcomeUnknown("cut")
 
 
+@on_virtual_time
 async def test_a_probe_without_a_definite_answer_says_unavailable_not_unfit() -> None:
     with pytest.raises(Unavailable, match="no definite answer"):
-        await probe_feature(Cutting(), "create_if_absent", "token")
+        await probe_feature(Cutting(), "create_if_absent", VirtualRuntime())

@@ -17,11 +17,12 @@ from woodpecker.codec import keys, records
 from woodpecker.codec.records import StoreMarker
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
-from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.history import History
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
+from woodpecker.storage.creating import ensure_object
 
 
 class Claims:
@@ -61,10 +62,7 @@ class Claims:
         if not self._writes:
             return
         value = records.encode_store_marker(StoreMarker(store_id=self._store_id))
-        try:
-            await objects.create(keys.place_marker(self._store_id), value)
-        except AlreadyExists:
-            return
+        await ensure_object(objects, self._runtime, keys.place_marker(self._store_id), value)
 
     async def check_unmarked(self, storage: str, objects: ObjectStore, *, begins: bool) -> bool:
         """Validate a storage that has no marker against what the manifests list there.

@@ -8,6 +8,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Coroutine
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from woodpecker.host.filesystems import caches_missing_files, file_system_of, is
 from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
+from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.probing import DeleteRefused
 
 SMALL_BYTES, BIG_BYTES, BIG_COUNT = 4 << 10, 8 << 20, 4
@@ -139,14 +141,15 @@ async def probe_speed(objects: ObjectStore, found: Findings) -> None:
     runtime = SystemRuntime()
     prefix = f"probe/{runtime.token()}"
     keys = [f"{prefix}/{number}" for number in range(REQUESTS + BIG_COUNT)]
+    create = partial(ensure_object, objects, runtime)
     small, big = keys[:REQUESTS], keys[REQUESTS:]
     try:
-        puts = [await _timed(objects.create(key, bytes(SMALL_BYTES))) for key in small]
+        puts = [await _timed(create(key, bytes(SMALL_BYTES))) for key in small]
         gets = [await _timed(objects.get(key)) for key in small]
         found.add("put of 4 KiB", ok=True, detail=_latency(found, "put", puts))
         found.add("get of 4 KiB", ok=True, detail=_latency(found, "get", gets))
         data = bytes(BIG_BYTES)
-        write_ms = await _timed(asyncio.gather(*(objects.create(key, data) for key in big)))
+        write_ms = await _timed(asyncio.gather(*(create(key, data) for key in big)))
         read_ms = await _timed(asyncio.gather(*(objects.get(key) for key in big)))
         for name, elapsed_ms in (("put", write_ms), ("get", read_ms)):
             speed = BIG_BYTES * BIG_COUNT / elapsed_ms * 1000

@@ -42,6 +42,7 @@ class _Sent:
     future: asyncio.Future[None]
     block: PackedBlock | None
     since_ms: float
+    repeats: int = 0
 
 
 class ObjectSegmentWriter:
@@ -216,9 +217,10 @@ class ObjectSegmentWriter:
 
         Both reads are retried until they succeed or the block times out.
         """
+        sent = self._sent.get(number)
         found = await self._patiently(number, lambda: self._look(number))
         fate = None
-        if found is None:
+        if sent is None or found is None:
             return
         if found is not rules.Found.MINE:
             manifest = await self._patiently(number, self._read_manifest)
@@ -227,7 +229,8 @@ class ObjectSegmentWriter:
             fate = self._fate(manifest)
             # Pause, so that repeating the create does not become a busy loop.
             if found is rules.Found.NOTHING:
-                await self._runtime.sleep_ms(delay_ms(2, self._runtime.random()))
+                sent.repeats += 1
+                await self._runtime.sleep_ms(delay_ms(1 + sent.repeats, self._runtime.random()))
         self._advance(rules.Judged(number=number, found=found, fate=fate))
 
     async def _look(self, number: int) -> rules.Found:

@@ -1,0 +1,78 @@
+"""Each bucket request of a short life fails in turn. No data is lost, and little time."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from tests.unit.storage.bucket_lives import archive_soon, life_of_a_log, life_of_a_service
+from tests.unit.storage.virtual_bucket import VirtualBucket, now_s, sdk_error, silence
+
+from woodpecker.storage.cloud_errors import SDK_ERRORS
+from woodpecker.testing.virtual import run
+
+MOST_COST_S = 10
+# After these, the request still takes effect: at once, around the next try, or long after it.
+APPLIED_AFTER_S = {"lost response": 0, "late": 2.03, "very late": 3}
+FAULTS = [500, 503, 429, "silence", *APPLIED_AFTER_S]
+
+
+async def fail(request, fault):
+    def apply():
+        with suppress(*SDK_ERRORS):
+            request.apply()
+
+    if isinstance(fault, int):
+        raise sdk_error(fault)
+    if fault in APPLIED_AFTER_S:
+        asyncio.get_running_loop().call_later(APPLIED_AFTER_S[fault], apply)
+    await silence()
+
+
+async def live(life, fault=None, number=None):
+    """Return the requests of a life in which request ``number`` fails, and its duration."""
+    served = []
+
+    async def serve(request):
+        served.append(request)
+        if len(served) - 1 == number:
+            await fail(request, fault)
+        return request.apply()
+
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        archive_soon(monkeypatch)
+        bucket = VirtualBucket(monkeypatch)
+        bucket.serve = serve
+        await life(bucket)
+    return served, now_s()
+
+
+def cases():
+    for fault in FAULTS:
+        yield pytest.param(
+            life_of_a_log, fault, marks=() if fault == "silence" else pytest.mark.deep
+        )
+        # Above the adapter, these two stand for all. A 429 never gets there, and 5xx is like silence.
+        tier = pytest.mark.deep if fault in ("silence", "lost response") else pytest.mark.slow
+        yield pytest.param(life_of_a_service, fault, marks=tier)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(("life", "fault"), list(cases()))
+def test_one_failed_request_loses_no_data_and_costs_under_ten_seconds(life, fault):
+    requests, usual_s = run(live(life))
+    assert {request.method for request in requests} == {"PUT", "GET", "HEAD", "LIST", "DELETE"}
+    costs_s = {}
+    for number, request in enumerate(requests):
+        if fault in APPLIED_AFTER_S and request.method not in ("PUT", "DELETE"):
+            continue
+        where = f"request {number}: {request.method} {request.key}"
+        try:
+            served, took_s = run(live(life, fault, number))
+        except Exception as error:
+            error.add_note(where)
+            raise
+        assert served[number].key == request.key, "the runs must be alike up to the fault"
+        costs_s[where] = took_s - usual_s
+    assert {where: cost for where, cost in costs_s.items() if cost >= MOST_COST_S} == {}
