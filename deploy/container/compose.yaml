@@ -6,10 +6,10 @@
 # For clients on other machines, set KAFKA_HOST to this machine's IP address. There is no TLS and
 # no login, so do that only in a network that you trust. Prometheus is at http://127.0.0.1:9090.
 x-member: &member
+  # Each member gets an image name of its own, because parallel builds of one name collide.
   build:
     context: ../..
     dockerfile: deploy/container/Containerfile
-  image: woodpecker
   depends_on:
     s3:
       condition: service_healthy
@@ -19,7 +19,7 @@ x-member: &member
     AWS_SECRET_ACCESS_KEY: secretsecret
   mem_limit: 2g
   stop_grace_period: 60s
-  restart: on-failure
+  restart: unless-stopped
   healthcheck:
     test:
       - CMD
@@ -31,7 +31,8 @@ x-member: &member
 
 services:
   s3:
-    image: chrislusf/seaweedfs:latest
+    image: chrislusf/seaweedfs:4.18
+    restart: unless-stopped
     command: ["mini", "-dir=/data", "-bucket=bucket"]
     environment:
       AWS_ACCESS_KEY_ID: admin
@@ -42,7 +43,8 @@ services:
       interval: 2s
       retries: 30
   prometheus:
-    image: prom/prometheus:latest
+    image: prom/prometheus:v3.5.0
+    restart: unless-stopped
     command: ["--config.file=/etc/prometheus/prometheus.yaml"]
     ports: ["127.0.0.1:9090:9090"]
     volumes:

@@ -1,6 +1,15 @@
-# Three members. Set the image, the store and the secret, and then run:
+# Three members on three machines. Build deploy/container/Containerfile, and set the image below.
+# Then run these commands with the URL of your store:
+#   kubectl create secret generic woodpecker \
+#     --from-literal=WOODPECKER_STORE=s3://bucket/wal \
+#     --from-literal=WOODPECKER_SECRET=$(openssl rand -hex 32)
 #   kubectl apply -f woodpecker.yaml
 #   kubectl exec woodpecker-0 -- woodpecker user add shop --read '*' --write '*' --manage '*'
+#
+# The pods need three machines with zone labels. For a smaller cluster, see `affinity` below.
+#
+# Whoever knows WOODPECKER_SECRET may do everything. If the pod's role gives no access to the
+# bucket, add AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to the same Secret.
 #
 # Kafka clients in the cluster connect to woodpecker:9092 and log in with that user's key
 # (SASL_PLAINTEXT, SCRAM-SHA-512). Native clients connect to woodpecker:7300. For Kafka clients
@@ -8,16 +17,6 @@
 #
 # Before you scale down, drain the last member:
 #   kubectl exec woodpecker-0 -- woodpecker node drain woodpecker-2 --wait
-apiVersion: v1
-kind: Secret
-metadata:
-  name: woodpecker
-stringData:
-  WOODPECKER_STORE: s3://bucket/wal
-  # Whoever knows this secret may do everything. Generate one with `openssl rand -hex 32`.
-  WOODPECKER_SECRET: change-me
-  # If the pod's role gives no access to the bucket, add AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
----
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,10 +66,20 @@ spec:
       # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
+      # Two members on one machine could lose acknowledged messages together. Remove this rule only
+      # for a trial on a single machine, as with kind or minikube.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: woodpecker}
+      # A volume ties its member to the zone in which it first starts, so this is a requirement too.
+      # Remove it if your machines have no zone label, or the pods stay Pending.
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {app: woodpecker}
       securityContext:
@@ -80,7 +89,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: woodpecker
-          image: woodpecker:latest
+          image: woodpecker:0.1.0
+          imagePullPolicy: IfNotPresent
           args:
             - up
             - --name=$(POD_NAME)
@@ -95,6 +105,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Kubernetes 1.35 copies this label from the machine. Before that, the zone stays unset,
+            # which matters only with more members than replicas, and for reading from nearby.
+            - name: WOODPECKER_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
           envFrom:
             - secretRef: {name: woodpecker}
           ports:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 import shlex
 from dataclasses import dataclass, field
 
@@ -76,9 +77,16 @@ def compose():
     return launches
 
 
-def kubernetes():
+def kubernetes_objects():
     objects = yaml.safe_load_all((DEPLOY / "kubernetes/woodpecker.yaml").read_text())
-    kinds = {one["kind"]: one for one in objects}
+    return {one["kind"]: one for one in objects}
+
+
+def kubernetes():
+    kinds = kubernetes_objects()
+    text = (DEPLOY / "kubernetes/woodpecker.yaml").read_text()
+    text = text.replace("$(openssl rand -hex 32)", secrets.token_hex(32))
+    secret = re.findall(r"--from-literal=(\w+)=(\S+)", text)
     template = kinds["StatefulSet"]["spec"]["template"]
     (member,) = template["spec"]["containers"]
     ports = {port["name"]: port["containerPort"] for port in member["ports"]}
@@ -92,7 +100,8 @@ def kubernetes():
     for balancer in balancers:
         (pod,) = balancer["spec"]["selector"].values()
         fields = {"metadata.name": pod, "metadata.namespace": "default"}
-        env = dict(kinds["Secret"]["stringData"])
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = f"zone-{len(launches)}"
+        env = dict(secret)
         for one in member["env"]:
             env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
         args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]

@@ -5,7 +5,9 @@ No container engine runs here. Only paths, hosts and the bucket are replaced.
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -15,6 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
+import yaml
 from tests.docs import deploy_files
 from tests.docs.deploy_files import DEPLOY
 from tests.docs.kafka_client import PATIENCE_S, produce_and_consume
@@ -125,6 +128,41 @@ def test_every_open_kafka_port_has_a_listener_on_all_interfaces(read):
     for launch in read():
         words = " ".join([*launch.args, *launch.env.values()])
         assert [port for port in launch.kafka_ports if f"0.0.0.0:{port}" not in words] == []
+
+
+def test_compose_restarts_every_service_pins_its_images_and_builds_no_name_twice():
+    services = yaml.safe_load((DEPLOY / "container/compose.yaml").read_text())["services"].values()
+    assert {service["restart"] for service in services} == {"unless-stopped"}
+    assert all(("build" in service) != ("image" in service) for service in services)
+    assert all(re.search(r":v?\d", service["image"]) for service in services if "image" in service)
+
+
+def test_kubernetes_separates_the_members_and_tells_them_their_zones():
+    template = deploy_files.kubernetes_objects()["StatefulSet"]["spec"]["template"]
+    pod, members = template["spec"], {"matchLabels": template["metadata"]["labels"]}
+    (apart,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert apart == {"topologyKey": "kubernetes.io/hostname", "labelSelector": members}
+    (spread,) = pod["topologySpreadConstraints"]
+    assert spread["topologyKey"] == "topology.kubernetes.io/zone"
+    assert (spread["whenUnsatisfiable"], spread["labelSelector"]) == ("DoNotSchedule", members)
+    assert len({launch.env["WOODPECKER_ZONE"] for launch in deploy_files.kubernetes()}) == 3
+
+
+def test_kubernetes_needs_a_secret_that_is_not_published_and_uses_a_loaded_image():
+    kinds = deploy_files.kubernetes_objects()
+    (member,) = kinds["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert "Secret" not in kinds
+    assert member["envFrom"] == [{"secretRef": {"name": "woodpecker"}}]
+    assert member["imagePullPolicy"] == "IfNotPresent"
+    assert re.search(r":\d", member["image"])
+
+
+def test_the_manuals_bucket_rules_keep_deleted_data_for_a_day_at_most():
+    text = (ROOT / "docs/stores.md").read_text()
+    s3, gcs = map(json.loads, re.findall(r"```json\n(.*?)```", text, re.DOTALL))
+    assert s3["Rules"][0]["NoncurrentVersionExpiration"] == {"NoncurrentDays": 1}
+    assert gcs["rule"][0]["condition"] == {"daysSinceNoncurrentTime": 1}
+    assert "--clear-soft-delete" in text
 
 
 def test_the_unit_installs_kafka_and_retries_when_credentials_come_late():
