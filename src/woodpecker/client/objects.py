@@ -67,9 +67,12 @@ class LogObjects:
         """
         return (await self._manifest()).storage
 
-    async def put(self, name: str, data: Buffer, *, storage: int = 0) -> None:
+    async def put(
+        self, name: str, data: Buffer, *, storage: int = 0, long_lived: bool = False
+    ) -> None:
         """Write an object in one request. Writing the same bytes again succeeds.
 
+        With ``long_lived=True``, the object gets the ``storage_class`` of the bucket's URL.
         If the call is cancelled, the object may have been written.
 
         Raises:
@@ -81,7 +84,7 @@ class LogObjects:
         stores = await self._stores()
         if not 0 <= storage < len(stores):
             raise InvalidRequest(f"log {self._log!r} has no storage number {storage}")
-        await self._create(stores[storage], key, name, data)
+        await self._create(stores[storage], key, name, data, long_lived=long_lived)
         try:
             await self._manifest()
         except NotFound:  # deleted meanwhile: whoever cleaned up may not have seen it
@@ -141,8 +144,10 @@ class LogObjects:
                 return (await objects.get(key, start=start, length=length))[0]
         raise NotFound(f"log {self._log!r} has no object {name!r}")
 
-    async def _create(self, objects: ObjectStore, key: str, name: str, data: Buffer) -> None:
-        create = partial(objects.create, key, data)
+    async def _create(
+        self, objects: ObjectStore, key: str, name: str, data: Buffer, *, long_lived: bool
+    ) -> None:
+        create = partial(objects.create, key, data, long_lived=long_lived)
         try:
             await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
         except AlreadyExists:

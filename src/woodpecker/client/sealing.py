@@ -28,7 +28,7 @@ from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import has_grown
-from woodpecker.core.space import may_stay_unsealed
+from woodpecker.core.space import SHORT_LIVED, may_stay_unsealed
 from woodpecker.core.transitions import apply
 from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS, upload_bytes
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown
@@ -266,6 +266,7 @@ async def _write(
     env: Environment, manifest: Manifest, segment: Segment, before: Register, ahead: ReadAhead
 ) -> None:
     key, objects = sealed_key(manifest, segment), env.objects_of(manifest, segment)
+    is_long_lived = SHORT_LIVED not in manifest.attributes
     usual_bytes, loan = USUAL_SLOTS * REQUEST_BYTES, Loan()
     extra_bytes = loan.resize(max(0, upload_bytes(segment) - usual_bytes))
 
@@ -278,7 +279,7 @@ async def _write(
         # Only the first try is wide, because this link may be slower than the writer's.
         at_once_bytes, extra_bytes = usual_bytes + extra_bytes, 0
         async with closing(parts.joined(before)) as stream:
-            await objects.write_stream(key, WideStream(stream, at_once_bytes))
+            await objects.write_stream(key, WideStream(stream, at_once_bytes, is_long_lived))
 
     try:
         # The key determines the content, so writing it again is harmless.

@@ -29,10 +29,16 @@ class ObjectInfo:
 
 @dataclass(frozen=True, slots=True)
 class WideStream:
-    """Parts for ``write_stream``, with a hint that a store may ignore: how many bytes to send at once."""
+    """Parts for ``write_stream``, with hints that a store may ignore.
+
+    Attributes:
+        at_once_bytes: how many bytes to send at once.
+        long_lived: as in ``create``. Parts without hints are long-lived too.
+    """
 
     parts: AsyncIterable[Buffer]
     at_once_bytes: int
+    long_lived: bool = True
 
     def __aiter__(self) -> AsyncIterator[Buffer]:
         return aiter(self.parts)
@@ -45,10 +51,11 @@ class ObjectStore(Protocol):
     def url(self) -> str:
         """The store's URL without secrets, for messages."""
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         """Write a new object in one request; return its etag. ``data`` must not change meanwhile.
 
         A read-only view is a promise that it never changes: it may be sent without a copy, and later.
+        A ``long_lived`` object gets the storage class that the store was opened with, if any.
 
         Raises:
             AlreadyExists: the key is taken, perhaps by an earlier try of this very write.

@@ -37,7 +37,7 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.storage import cloud_config, cloud_errors, cloud_forbidding
-from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.base import Buffer, Feature, ObjectInfo, WideStream
 from woodpecker.storage.cloud_policy import TRIES, BucketRequest, RequestPolicy
 from woodpecker.storage.cloud_session import CloudSession
 from woodpecker.storage.cloud_stream import PART_BYTES, Upload, parts_at_once, read_head
@@ -90,6 +90,9 @@ class CloudObjectStore:
             else CloudSession(settings, runtime, self._env, retries=0, creates=True)
         )
         self._streams: CloudSession | None = None
+        self._long_lived: Attributes | None = (
+            {"Storage-Class": settings.storage_class} if settings.storage_class else None
+        )
         self._root = f"{settings.path}/" if settings.path else ""
         self._sorted = cloud_config.sorts_listings(settings, self._env)
         self._under_way = 0
@@ -102,9 +105,9 @@ class CloudObjectStore:
     def url(self) -> str:
         return self._settings.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         mode: PutMode = "create" if self._has_conditions else "overwrite"  # forbidden by a header
-        return await self._put(self._creates, key, data, mode)
+        return await self._put(self._creates, key, data, mode, long_lived=long_lived)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         if not self._has_conditions:
@@ -166,8 +169,8 @@ class CloudObjectStore:
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
         check_key(key)
-        storage_class = self._settings.storage_class
-        attributes: Attributes | None = {"Storage-Class": storage_class} if storage_class else None
+        is_long_lived = not isinstance(parts, WideStream) or parts.long_lived
+        attributes = self._long_lived if is_long_lived else None
         async with self._tracked():
             source = aiter(parts)
             head = await read_head(source)
@@ -240,10 +243,17 @@ class CloudObjectStore:
     # --------------------------------------------------------------------------------- one request
 
     async def _put(
-        self, session: CloudSession, key: str, data: Buffer, mode: PutMode, *, etag: str = ""
+        self,
+        session: CloudSession,
+        key: str,
+        data: Buffer,
+        mode: PutMode,
+        *,
+        etag: str = "",
+        long_lived: bool = False,
     ) -> str:
-        body = frozen(data)
-        attempt = self._put_attempt(session, check_key(key), body, mode, None)
+        body, attributes = frozen(data), self._long_lived if long_lived else None
+        attempt = self._put_attempt(session, check_key(key), body, mode, attributes)
         async with self._tracked():
             try:
                 result = await self._policy.write(key, len(body), attempt)

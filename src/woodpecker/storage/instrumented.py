@@ -29,9 +29,9 @@ class InstrumentedStore:
     def url(self) -> str:
         return self._inner.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         with self._requests.one("create"):
-            etag = await self._inner.create(key, data)
+            etag = await self._inner.create(key, data, long_lived=long_lived)
         self._observer.count(Counter.STORE_SENT_BYTES, len(data))
         return etag
 

@@ -67,7 +67,7 @@ class LocalObjectStore:
     def url(self) -> str:
         return f"file://{self._root}"
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         token, now_ms = self._stamp()
         if is_record(key):
             version = await self._write(

@@ -62,7 +62,7 @@ class MemoryObjectStore:
     def url(self) -> str:
         return self._url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         self._check(key)
         if key in self._bucket.objects:
             raise AlreadyExists(f"{self._url}: object {key} already exists")

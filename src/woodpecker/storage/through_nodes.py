@@ -76,7 +76,7 @@ class ThroughNodes:
 
     # --- what nodes do not do for others ---
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         self._refuse("written")
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:

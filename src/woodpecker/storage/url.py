@@ -51,7 +51,7 @@ class StoreSettings:
     allow_http: bool = False  # plain http to other hosts as well
     ca_file: str = ""  # PEM file of further root certificates
     anonymous: bool = False  # do not sign requests
-    storage_class: str = ""  # for objects written as streams (sealed segments) only
+    storage_class: str = ""  # for long-lived objects only
     timeout_ms: int = 60_000  # one whole request
     connect_timeout_ms: int = 5_000
     region: str = ""

@@ -141,9 +141,11 @@ class FaultyObjectStore:
     def url(self) -> str:
         return self.inner.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         kept = bytes(data)
-        return await self.faults.around("create", key, lambda: self.inner.create(key, kept))
+        return await self.faults.around(
+            "create", key, lambda: self.inner.create(key, kept, long_lived=long_lived)
+        )
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         return await self.faults.around(

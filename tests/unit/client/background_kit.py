@@ -82,9 +82,9 @@ class KillableObjects:
         self._killer = killer
         self.url = inner.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         self._killer.before_write()
-        etag = await self._inner.create(key, data)
+        etag = await self._inner.create(key, data, long_lived=long_lived)
         self._killer.after_write()
         return etag
 

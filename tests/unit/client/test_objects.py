@@ -79,7 +79,9 @@ async def test_a_put_that_loses_against_a_deletion_leaves_nothing(monkeypatch):
     log = await create(world.env())
     plain = MemoryObjectStore.create
 
-    async def delete_then_create(self: MemoryObjectStore, key: str, data: Buffer) -> str:
+    async def delete_then_create(
+        self: MemoryObjectStore, key: str, data: Buffer, **_hints: bool
+    ) -> str:
         monkeypatch.undo()
         await delete_log(world.env(), log.name)
         return await plain(self, key, data)
@@ -96,7 +98,7 @@ async def test_a_lost_answer_is_asked_again(monkeypatch, is_carried_out):
     log = await create(world.env())
     plain = MemoryObjectStore.create
 
-    async def lose(self: MemoryObjectStore, key: str, data: Buffer) -> str:
+    async def lose(self: MemoryObjectStore, key: str, data: Buffer, **_hints: bool) -> str:
         monkeypatch.undo()
         if is_carried_out:
             await plain(self, key, data)

@@ -24,7 +24,7 @@ def stall_the_bucket(monkeypatch, seconds):
     loop, create = asyncio.get_running_loop(), MemoryObjectStore.create
     until = loop.time() + seconds
 
-    async def stalled(self, key, data):
+    async def stalled(self, key, data, **_hints):
         await asyncio.sleep(max(0, until - loop.time()))
         return await create(self, key, data)
 

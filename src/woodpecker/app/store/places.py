@@ -132,9 +132,9 @@ class GuardedStore:
     def url(self) -> str:
         return self._inner.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         await self._check(begins=True)
-        return await self._inner.create(key, data)
+        return await self._inner.create(key, data, long_lived=long_lived)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         await self._check()

@@ -93,7 +93,7 @@ class ModelBucket:
         """Return what the bucket has been asked so far. Subtract an earlier result for a span."""
         return deepcopy(self._traffic)
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         """See the port."""
         etag = await self._put(check_key(key), data, None)
         if etag is None:

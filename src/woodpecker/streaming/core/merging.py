@@ -15,6 +15,8 @@ GROWTH = 6  # a merged slice is at least this many times as large as each of its
 RETENTION_PARTS = 8
 LEAST_SLICE_BYTES = 4 << 10
 MANY_SLICES = 200_000  # a log with more has fewer rounds
+# Colder storage classes bill an object for at least this long.
+LONG_LIVED_S = 30 * 86_400
 
 
 def slice_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
@@ -61,6 +63,27 @@ def is_worth_rewriting(stored: ArchiveObject, now_us: int, settings: StreamSetti
     if 2 * stored.live_bytes <= stored.size_bytes:
         return True
     return 0 < stored.dead_tick <= now_us - settings.archive_dead_age_ms * 1000
+
+
+def is_long_lived(
+    fold: Fold, slices: Sequence[tuple[int, Slice]], settings: StreamSettings
+) -> bool:
+    """Return whether most of a new object is expected to stay, given its slices and their vcids."""
+    staying = sum(one.size_bytes for vcid, one in slices if _stays(fold, vcid, one, settings))
+    return 2 * staying > sum(one.size_bytes for _, one in slices)
+
+
+def _stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+    """Return whether a slice will neither expire by age, nor be compacted or merged, for long."""
+    age_s, _ = limits_of(fold, vcid)
+    if fold.policies.of(vcid).compact or (age_s is not None and age_s < LONG_LIVED_S):
+        return False
+    # A merge needs several slices like this one. Together they may be too large, span too much of
+    # the retention, or take long to arrive.
+    merged_bytes = FEWEST * max(one.size_bytes, one.content_bytes)
+    merged_s = FEWEST * (one.last_tick - one.first_tick) / 1e6
+    most_s = LONG_LIVED_S if age_s is None else min(LONG_LIVED_S, age_s / RETENTION_PARTS)
+    return merged_bytes > slice_bytes_of(fold, vcid, settings) or merged_s > most_s
 
 
 def sharing_objects(fold: Fold, sizes: Mapping[int, int], apart_bytes: int) -> list[list[int]]:

@@ -51,7 +51,7 @@ class SimObjectStore:
     def url(self) -> str:
         return self._inner.url
 
-    async def create(self, key: str, data: Buffer) -> str:
+    async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         kept = bytes(data)
         what = kind_of(key, len(kept))
         if key in self._created:
@@ -60,7 +60,7 @@ class SimObjectStore:
         return await self._write(
             f"create {what}",
             f"create {what} {name_of(key)} ({len(kept)} B)",
-            lambda: now(self._inner.create(key, kept)),
+            lambda: now(self._inner.create(key, kept, long_lived=long_lived)),
             CREATE_FAULTS,
         )
 

@@ -126,7 +126,7 @@ class Merger:
                 store.damaged.add(job.vcid, one.place, error)
                 return []
         if len(job.old) == 1:
-            made = new.add_copy(job.old[0], found[job.old[0].place])
+            made = new.add_copy(job.vcid, job.old[0], found[job.old[0].place])
         else:
             made = structs.replace(
                 new.add(writer),

@@ -42,6 +42,7 @@ from woodpecker.streaming.core.archive_records import (
     Slice,
 )
 from woodpecker.streaming.core.features import EXACT_STARTS
+from woodpecker.streaming.core.merging import is_long_lived
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 from woodpecker.streaming.node.sequencer import Sequencer
@@ -60,6 +61,7 @@ class NewObject:
 
     Attributes:
         size_bytes: the size of the slices that were added.
+        slices: those slices, each with the vcid of its channel.
         parts: their bytes, until the object is written.
         stored: its description once it has been written and read back, and None until then.
     """
@@ -67,19 +69,22 @@ class NewObject:
     def __init__(self, token: int) -> None:
         self.token = token
         self.size_bytes = 0
+        self.slices: list[tuple[int, Slice]] = []
         self.parts: deque[Buffer] = deque()
         self.stored: ArchiveObject | None = None
 
     def add(self, writer: SliceWriter) -> Slice:
         """Finish a slice that has at least one entry, and append it."""
         made, parts = writer.finish(self.token, self.size_bytes)
+        self.slices.append((writer.vcid, made))
         self.parts += parts
         self.size_bytes += made.size_bytes
         return made
 
-    def add_copy(self, old: Slice, data: Buffer) -> Slice:
+    def add_copy(self, vcid: int, old: Slice, data: Buffer) -> Slice:
         """Append the unchanged bytes of a slice of another object."""
         moved = structs.replace(old, token=self.token, at=self.size_bytes)
+        self.slices.append((vcid, moved))
         self.parts.append(data)
         self.size_bytes += old.size_bytes
         return moved
@@ -232,7 +237,8 @@ class ArchiveStore:
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
         name = archive.name_of(stored)
         self.written.append(stored)
-        await self._objects.put(name, data, storage=storage)
+        long_lived = is_long_lived(self._sequencer.fold, new.slices, self._settings)
+        await self._objects.put(name, data, storage=storage, long_lived=long_lived)
         self.written_bytes += len(data)
 
         async def read_back(at: int) -> None:
