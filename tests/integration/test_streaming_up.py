@@ -83,16 +83,17 @@ async def test_ctrl_c_ends_it_and_the_port_is_free(service):
         probe.bind(("127.0.0.1", int(service.address.rpartition(":")[2])))
 
 
-async def test_a_second_one_takes_over_and_the_first_says_so(service, tmp_path):
+async def test_a_second_one_is_refused_and_the_first_keeps_running(service, tmp_path):
     await service.start()
     second = Serving(
         tmp_path, "second", "--store", str(tmp_path / "store"), "up", "--port", "0"
     )  # fmt: skip
     try:
-        await second.start()
-        assert await service.end(0) == 6
-        assert "another `woodpecker up` took this store over" in service.log
+        with pytest.raises(AssertionError, match=f"connect to it at {service.address}"):
+            await second.start()
+        assert await second.end(0) == 6
         await asyncio.to_thread(run, tmp_path / "store", "channel", "create", "orders")
+        assert await service.end(signal.SIGTERM) == 0
     finally:
         second.cleanup()
 

@@ -17,6 +17,7 @@ from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
@@ -51,6 +52,11 @@ class Roles:
     mode: str | None = None
     host: str = ""
     claim: str = ""
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the member is a whole service, as ``Standalone`` and a plain `up` are."""
+        return self.coordinator and self.node == sole_service.NAME and not self.host
 
 
 class Member:
@@ -123,6 +129,11 @@ class Member:
                 spent=spent,
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
             )
+        self._sole: sole_service.SoleService | None = None
+        if self.node is not None and roles.is_standalone:
+            self._sole = sole_service.SoleService(
+                records, env.runtime, settings, incarnation=self.node.incarnation, address=address
+            )
 
     @property
     def services(self) -> Services:
@@ -151,10 +162,14 @@ class Member:
     async def start(self) -> None:
         """Load the access rules, register the node and start the coordinator.
 
-        Raises: Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
+        Raises:
+            Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
+            Conflict: this is a standalone service, and another one is running.
         """
         await self._access.start(self.authorizer.follow)
-        if self.node is not None:
+        if self.node is not None and self._sole is not None:
+            await self._sole.claim(self.node.register)
+        elif self.node is not None:
             await self.node.register()
         if self.coordinator is not None:
             self.coordinator.start()
@@ -164,10 +179,14 @@ class Member:
 
         The coordinator stops first, so that it makes no decisions during the shutdown.
         """
-        if self.coordinator is not None:
-            await self.coordinator.stop()
-        if self.node is not None:
-            await self.node.stop()
+        try:
+            if self.coordinator is not None:
+                await self.coordinator.stop()
+            if self.node is not None:
+                await self.node.stop()
+        finally:
+            if self._sole is not None:
+                self._sole.release()
         await self._dialer.end()
         await self._access.stop()
         await self._audit_log.close()

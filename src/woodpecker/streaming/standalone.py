@@ -10,10 +10,11 @@ from woodpecker.core.costs import is_billed
 from woodpecker.errors import Closed
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 
-NAME = "standalone"
+NAME = sole_service.NAME
 PCHANNELS = 1
 # With a single process the timeouts can be short: it leads again within 3 s of a crash.
 SETTINGS = replace(
@@ -35,9 +36,9 @@ class Standalone:
             async with service.connect() as client:
                 channel = await client.create_channel("orders", exist_ok=True)
 
-    Run the service of a store in only one process at a time. After that process has stopped,
-    another can start the service and continue where the first left off. A cluster can later take
-    over the store, and a ``Standalone`` can take over from a cluster.
+    A store has one service at a time, so entering raises ``Conflict`` while another is running.
+    After that one has stopped or crashed, the next continues where it left off. A cluster can later
+    take over the store, and a ``Standalone`` can take over from a cluster.
     """
 
     def __init__(self, store: Client, *, mode: str | None = None) -> None:
@@ -81,7 +82,12 @@ class Standalone:
             self._store, network.dialer(NAME), roles, address=NAME, settings=settings
         )
         self._server = network.serve(NAME, member.services)
-        await member.start()
+        try:
+            await member.start()
+        except BaseException:
+            await self.__aexit__()
+            self._network = None
+            raise
         return self
 
     async def __aexit__(self, *exc: object) -> None:

@@ -75,6 +75,7 @@ class StreamNodeSession:
         features_max: int = 1,
         host: str = "",
         claim: str = "",
+        check: Callable[[NodeRecord | None], None] | None = None,
     ) -> NodeRecord:
         """Make the record this process's and begin to beat. Serve ManagerService at ``address`` before.
 
@@ -82,6 +83,7 @@ class StreamNodeSession:
 
         Args:
             claim: incarnation under which this process has taken the name before; "": it ousts whoever has it.
+            check: gets the record that would be replaced, and raises to prevent that.
         Raises: Unavailable, OutcomeUnknown: not within 30 s. InvalidRequest, Corrupt: the name, the record.
         Conflict: another process has taken the name since it was claimed.
         """
@@ -89,6 +91,8 @@ class StreamNodeSession:
         def decide(before: NodeRecord | None) -> NodeRecord:
             if before is not None and before.incarnation == self.incarnation:
                 return before
+            if check is not None:
+                check(before)
             if claim and (before is None or before.incarnation != claim):
                 raise Conflict(
                     f"another process has taken the name {self.node}: start this one again"

@@ -217,7 +217,9 @@ class StreamingNode:
         for watcher in list(self._watchers.values()):
             watcher()
 
-    async def register(self) -> NodeRecord:
+    async def register(
+        self, check: Callable[[NodeRecord | None], None] | None = None
+    ) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
         return await self._session.register(
@@ -228,6 +230,7 @@ class StreamingNode:
             features_max=LEVEL,
             host=self._host,
             claim=self._claim,
+            check=check,
         )
 
     def refuse_assignments(self) -> None:

@@ -1,0 +1,75 @@
+"""Backups of a whole service on virtual time, and a client that outlives its service."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from woodpecker.app import backup, client
+from woodpecker.streaming import standalone
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.transport.memory import MemoryNetwork
+
+
+async def back_up(store, directory, meanwhile=None):
+    """Back up a store. ``meanwhile`` runs after the first log is copied and before the others."""
+    copy, pending = backup._copy_pchannel, [meanwhile] if meanwhile else []
+
+    async def slowly(*args):
+        result = await copy(*args)
+        if pending:
+            await pending.pop()()
+        return result
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(backup, "_copy_pchannel", slowly)
+        await backup.back_up(store, directory, lambda *_: None)
+
+
+@asynccontextmanager
+async def restored(original, directory):
+    runtime = original.environment.runtime
+    async with client.connect("memory://", runtime=runtime, background=False) as store:
+        await backup.restore(store, directory, lambda *_: None)
+        yield store
+
+
+class Address:
+    """One address, at which different stores are served in turn."""
+
+    def __init__(self, store):
+        self._network = MemoryNetwork(store.environment.runtime)
+
+    def connect(self):
+        return StreamingClient(
+            self._network.dialer("client"), ["here"], runtime=self._network.runtime
+        )
+
+    @asynccontextmanager
+    async def serving(self, store):
+        roles, dialer = Roles(coordinator=True, node="n1"), self._network.dialer("here")
+        member = Member(store, dialer, roles, address="here", settings=standalone.SETTINGS)
+        server = self._network.serve("here", member.services)
+        await member.start()
+        try:
+            yield
+        finally:
+            await member.stop()
+            await server.close()
+
+
+async def send(channel, numbers, **options):
+    async with channel.producer() as producer:
+        return [await producer.send(b"%d" % number, **options) for number in numbers]
+
+
+async def read(channel, **options):
+    return [int(message.payload) async for message in channel.consume(**{"end": "tail", **options})]
+
+
+async def take(reader, count):
+    async with asyncio.timeout(60):
+        return [await anext(reader) for _ in range(count)]
