@@ -76,10 +76,9 @@ async def follows_after_a_crash(first, store):
 
 
 @pytest.mark.parametrize("kind", ["directory", "bucket"])
-async def test_on_one_machine_nobody_waits(kind, start, tmp_path, request, monkeypatch, caplog):
+async def test_on_one_machine_nobody_waits(kind, start, tmp_path, seaweed, monkeypatch, caplog):
     url = str(tmp_path / "store")
     if kind == "bucket":
-        seaweed = request.getfixturevalue("seaweed")
         url = seaweed.url(prefix="second-service")
         for name, value in {"AWS_REGION": "us-east-1", **seaweed.credentials}.items():
             monkeypatch.setenv(name, value)

@@ -7,7 +7,7 @@ Logs are read one after another while others write, so the records may be ahead 
 it. The set of channels and broadcasts is read before the logs. Counters whose values must never be
 used twice are read after them. Anything created in between is not part of the backup.
 
-The log of a pchannel is held while it is copied [L33], and the file is then checked for a
+The log of a pchannel is held until it is copied [L33], and the file is then checked for a
 checkpoint [C45] and for the objects of the archive [C61].
 """
 
@@ -18,6 +18,7 @@ import base64
 import json
 import logging
 from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -34,18 +35,21 @@ from woodpecker.host.syncs import sync_file
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.election import NOBODY
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.history import term_after_restore
 from woodpecker.streaming.core.records import (
     Assignment,
     CheckpointRef,
     CheckpointsRecord,
+    Counters,
     Life,
 )
 from woodpecker.streaming.core.restoring import can_open, missing_objects
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
-from woodpecker.streaming.node.upkeep.restore import Restoring
+from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 
 FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
@@ -63,11 +67,13 @@ class Backup:
     """The contents of a backup directory.
 
     ``checkpoints`` maps the name of a log to the checkpoints that may be in its file.
+    ``tails`` maps it to the log's tail before any log was copied [C133].
     """
 
     logs: tuple[str, ...]
     records: Values
     checkpoints: Mapping[str, tuple[CheckpointRef, ...]]
+    tails: Mapping[str, int]
 
 
 async def back_up(client: Client, directory: Path, told: Told) -> None:
@@ -85,27 +91,40 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     of_service = {record.log for record in _all(before, codec.PCHANNELS)}
     logs: list[str] = []
     checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
-    for name in await client.list_logs():
-        path = new_file_for(directory / LOGS, name, ".wal")
-        try:
-            log = await client.open_log(name)
-            if name in of_service:
-                report, checkpoints[name] = await _copy_pchannel(client, log, path)
-            else:
-                report = await log.export(str(path))
-        except NotFound:
-            if await client.log_exists(name):
-                raise
-            continue  # The log was deleted in the meantime.
-        told(name, report)
-        logs.append(name)
+    tails: dict[str, int] = {}
+    async with AsyncExitStack() as stack:
+        holds = {
+            name: await stack.enter_async_context(AsyncExitStack()) for name in sorted(of_service)
+        }
+        for name, hold in holds.items():
+            # A missing log is reported below.
+            with suppress(NotFound):
+                log = await client.open_log(name)
+                await hold.enter_async_context(holding(client.environment, name, log.log_id))
+                tails[name] = await log.tail()
+        for name in await client.list_logs():
+            path = new_file_for(directory / LOGS, name, ".wal")
+            try:
+                log = await client.open_log(name)
+                if name in of_service:
+                    report, checkpoints[name] = await _copy_pchannel(client, log, path)
+                    await holds[name].aclose()
+                else:
+                    report = await log.export(str(path))
+            except NotFound:
+                if await client.log_exists(name):
+                    raise
+                continue  # The log was deleted in the meantime.
+            told(name, report)
+            logs.append(name)
     records = _merged(before, await _values(store))
     for record in _all(records, codec.PCHANNELS):
         if record.log not in logs:
             raise NotFound(
                 f"log {record.log!r} has channels but is gone: this backup is incomplete"
             )
-    _write(directory / INDEX, Backup(logs=tuple(logs), records=records, checkpoints=checkpoints))
+    backup = Backup(logs=tuple(logs), records=records, checkpoints=checkpoints, tails=tails)
+    _write(directory / INDEX, backup)
 
 
 async def _copy_pchannel(
@@ -187,15 +206,28 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
             "channels. Use another backup",
             where=str(directory),
         )
-    broken = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
-        [logs[record.log] for record in pchannels],
-        backup.checkpoints,
-        [one.vcid for one in _all(backup.records, codec.VCHANNELS) if one.state != Life.DELETED],
+    term = _next_term(backup.records, env.runtime.now_us())
+    copied = [
+        CopiedLog(
+            log=logs[name],
+            checkpoints=backup.checkpoints.get(name, ()),
+            tail_before=backup.tails.get(name),
+        )
+        for name in (record.log for record in pchannels)
+    ]
+    counters = _one(backup.records, codec.COUNTERS) or Counters()
+    prepared = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
+        copied, _all(backup.records, codec.VCHANNELS), term=term, next_vcid=counters.next_vcid
     )
-    await _do_without_journals(client, [logs[record.log] for record in pchannels])
-    for key, value in backup.records.items():
-        await env.catalog.store.put(key, _for_new_store(key, value, logs), expect=None)
-    if broken:
+    await _do_without_journals(client, [one.log for one in copied])
+    # The new term alone is above every leader epoch that Kafka's clients know.
+    channels = {
+        codec.VCHANNELS.key(name).path: _encoded(replace(record, epoch=0))
+        for name, record in prepared.channels.items()
+    }
+    for key, value in {**backup.records, **channels}.items():
+        await env.catalog.store.put(key, _for_new_store(key, value, logs, term), expect=None)
+    if broken := prepared.broken:
         raise Corrupt(
             f"{directory} is restored except for the channels in these logs, which cannot be opened. Use "
             f"another backup for them: {'; '.join(map(str, broken))}",
@@ -232,11 +264,30 @@ async def _values(store: MetadataStore) -> dict[str, bytes]:
     return found
 
 
-def _for_new_store(key: str, value: bytes, logs: Mapping[str, Log]) -> bytes:
-    """Rewrite a record with the new log ids, and without addresses of the original cluster."""
+def _next_term(values: Values, now_us: int) -> int:
+    """Return a number above every term, coordinator epoch and leader epoch so far [C130]."""
+    terms = {record.name: record.term for record in _all(values, codec.PCHANNELS)}
+    epochs = [one.epoch + terms.get(one.pchannel, 0) for one in _all(values, codec.VCHANNELS)]
+    if coordinator := _one(values, codec.COORDINATOR):
+        epochs.append(coordinator.epoch)
+    return term_after_restore([*terms.values(), *epochs], now_us)
+
+
+def _for_new_store(key: str, value: bytes, logs: Mapping[str, Log], term: int) -> bytes:
+    """Rewrite a record with the new log ids, and without addresses of the original cluster.
+
+    Counters skip the values that running clients may have got after the backup [C130].
+    """
     if key.startswith(codec.PCHANNELS.prefix):
         record = _decoded(value, codec.PCHANNELS, key)
-        return _encoded(replace(record, log_id=logs[record.log].log_id))
+        return _encoded(replace(record, log_id=logs[record.log].log_id, term=term))
+    if key == codec.COUNTERS.path:
+        counters = codec.decode(value, codec.COUNTERS.type, where=key)
+        return _encoded(replace(counters, next_vcid=max(counters.next_vcid, term * VCID_BLOCK)))
+    if key == codec.COORDINATOR.path:
+        value = _encoded(
+            replace(codec.decode(value, codec.COORDINATOR.type, where=key), epoch=term)
+        )
     return _without_addresses(key, value)
 
 
@@ -294,6 +345,11 @@ def _all(values: Values, table: codec.Table[R]) -> list[R]:
     return [_decoded(value, table, key) for key, value in found if key.startswith(table.prefix)]
 
 
+def _one(values: Values, key: codec.Key[R]) -> R | None:
+    value = values.get(key.path)
+    return None if value is None else codec.decode(value, key.type, where=key.path)
+
+
 def _decoded(value: bytes, table: codec.Table[R], key: str) -> R:
     return codec.decode(value, table.type, where=key)
 
@@ -320,6 +376,7 @@ def _write(path: Path, backup: Backup) -> None:
         "woodpecker": "backup",
         "format": FORMAT,
         "logs": backup.logs,
+        "tails": backup.tails,
         "records": {key: base64.b64encode(v).decode() for key, v in backup.records.items()},
         "checkpoints": {
             name: base64.b64encode(_encoded(CheckpointsRecord(checkpoints=refs))).decode()
@@ -353,6 +410,7 @@ def _read(path: Path) -> Backup:
         }
         return Backup(
             logs=tuple(document["logs"]),
+            tails={name: int(seq) for name, seq in document.get("tails", {}).items()},
             records={key: base64.b64decode(v) for key, v in document["records"].items()},
             checkpoints={name: record.checkpoints for name, record in checkpoints.items()},
         )

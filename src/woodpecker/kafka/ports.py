@@ -385,6 +385,9 @@ class Partition(Protocol):
     async def start_offset(self) -> int:
         """Return the log start offset, which is the first offset that is retained."""
 
+    def end_of_epoch(self, leader_epoch: int) -> int | None:
+        """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
+
     async def end_offset(self, *, committed: bool = False) -> int:
         """Return the high watermark after proving that no newer leader has passed it [C30].
 

@@ -192,6 +192,7 @@ class AppendControl(Request["ControlWritten"]):
     broadcast_floor: int = 0  # the lowest unfinished id
     payload: bytes = b""
     type: str = ""
+    version: int | None = None  # vc-keep is refused if the channel's policy has a later one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.test_live_backup import back_up, during, no_threads, restored
+from tests.unit.backup.test_live_backup import back_up, during, restored
 from tests.unit.streaming.node.kit import VCID, produce
 from tests.unit.streaming.node.test_freeing import (
     OTHER,
@@ -21,7 +21,7 @@ from woodpecker.client import export
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.testing.virtual import on_virtual_time
 
-__all__ = ["no_threads"]
+pytestmark = pytest.mark.usefixtures("no_threads")
 
 
 async def archived(cluster, producing):

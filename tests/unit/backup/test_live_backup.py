@@ -18,22 +18,14 @@ from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS
+from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS, PCHANNELS
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
-
-@pytest.fixture(autouse=True)
-def no_threads(monkeypatch):
-    """Virtual time cannot wait for a thread, so files are read and written in the loop."""
-
-    async def at_once(work, *args):
-        return work(*args)
-
-    monkeypatch.setattr(asyncio, "to_thread", at_once)
+pytestmark = pytest.mark.usefixtures("no_threads")
 
 
 @asynccontextmanager
@@ -76,7 +68,8 @@ async def restored(directory):
     await site.client.open()
     await backup.restore(site.client, directory, lambda *_: None)
     cluster.admin = StreamRecords(site.store, site.runtime)
-    cluster.log, cluster.term = await site.client.open_log(LOG), 10
+    cluster.log = await site.client.open_log(LOG)
+    cluster.term = (await cluster.admin.load(PCHANNELS.key(P))).record.term
     try:
         member = await cluster.node("n1")
         await cluster.assign(member)

@@ -91,6 +91,9 @@ class MemoryPartition:
     async def start_offset(self):
         return self.start
 
+    def end_of_epoch(self, leader_epoch):
+        return None
+
     async def end_offset(self, committed=False):
         return self.end
 

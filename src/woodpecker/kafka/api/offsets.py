@@ -65,7 +65,7 @@ async def _offset(
 async def leader_epochs(
     context: RequestContext, request: LeaderEpochRequest
 ) -> LeaderEpochResponse:
-    """Report the log end for every epoch, because no acknowledged record is ever truncated."""
+    """Report the log end for every epoch, unless a restore or a loss has truncated the log since."""
     topics = []
     for topic in request.topics:
         partitions = [await _epoch_end(context, topic.topic, one) for one in topic.partitions]
@@ -82,7 +82,8 @@ async def _epoch_end(
         if asked.leader_epoch > partition.leader_epoch:
             answer.error_code = Error.UNKNOWN_LEADER_EPOCH
         else:
-            answer.end_offset = await partition.end_offset()
+            cut = partition.end_of_epoch(asked.leader_epoch)
+            answer.end_offset = await partition.end_offset() if cut is None else cut
             answer.leader_epoch = asked.leader_epoch
     except KafkaRefusal as error:
         answer.error_code = error.reason

@@ -93,6 +93,11 @@ class LedPartition:
         ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
         return self._appender.put(self.vcid, batch, connection, ahead_max_ms)
 
+    def end_of_epoch(self, leader_epoch: int) -> int | None:
+        """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
+        term = self._leader.term - (self.leader_epoch - leader_epoch)
+        return self._leader.history.end_of_term(term, self.vcid) if leader_epoch >= 0 else None
+
     @property
     def is_stalled(self) -> bool:
         """Whether the log is so far behind that no more batches should be produced for now."""

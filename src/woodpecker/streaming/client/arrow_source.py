@@ -21,6 +21,7 @@ from woodpecker.streaming import unpacking
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import Deliveries
+from woodpecker.streaming.client.places import stop_at
 from woodpecker.streaming.core import dead_letters
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
@@ -118,7 +119,7 @@ def _earlier(stop: Stop, point: Position) -> Stop:
         return stop
     if stop.form is EndForm.TICK and stop.value <= point.tick:
         return stop
-    return Stop(form=EndForm.POSITION, value=point.seq, index=point.index)
+    return stop_at(point)
 
 
 class _Gathered:

@@ -11,7 +11,7 @@ from woodpecker.codec.kafka_compression import is_installed
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
-from woodpecker.streaming.client.places import start_at
+from woodpecker.streaming.client.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.values import EndForm, Position, Start, StartForm, Stop, Where
 from woodpecker.streaming.frames import Data, Progress, Started, Subscribe
@@ -108,7 +108,7 @@ class Consumer:
         self.attempt = 0
         self.tail = frame.tail
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time
-            self._stop = Stop(form=EndForm.POSITION, value=frame.tail.seq, index=frame.tail.index)
+            self._stop = stop_at(frame.tail)
         if self.next is None:
             self._reach(frame.position)
 

@@ -35,6 +35,11 @@ def start_at(place: Position) -> Start:
     )
 
 
+def stop_at(place: Position) -> Stop:
+    """End before the first message at or above a position."""
+    return Stop(form=EndForm.POSITION, value=place.seq, index=place.index, term=place.term)
+
+
 def parse_start(start: StartInput) -> Start:
     """A place to start.
 
@@ -88,7 +93,7 @@ def parse_stop(end: StopInput) -> Stop:
             return Stop(form=EndForm.TAIL)
         case Position():
             _check(end)
-            return Stop(form=EndForm.POSITION, value=end.seq, index=end.index)
+            return stop_at(end)
         case Tick():
             return Stop(form=EndForm.TICK, value=_in_bounds(end))
         case datetime():

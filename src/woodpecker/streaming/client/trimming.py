@@ -116,7 +116,11 @@ async def _place(standing: SubscriptionAdmin, start: Start) -> Position:
     except OutOfRange as error:
         if error.earliest is None or error.earliest < 0:  # beyond the end
             raise
-        return await standing.first_from(BEGINNING)  # all of that is gone already
+        first = await standing.first_from(BEGINNING)
+        # Unless a restore has cut the position off, everything before it is gone already.
+        if first < Position(start.value, start.index):
+            raise
+        return first
 
 
 async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, place: Position) -> bool:

@@ -1,8 +1,9 @@
 """Changes to a channel that exists: more partitions, another age or policy, other attributes.
 
 The record of the first partition is written last. A change that is interrupted therefore looks as
-if it had not begun, and repeating it finishes it. A policy deletes messages, so a change of policy
-is noted in that record first. If nobody repeats it, the coordinator sends the old policy again.
+if it had not begun, and repeating it finishes it. An age or a policy deletes messages, so such a
+change marks that record first. If nobody repeats it, the coordinator sends the old values again.
+The same repair follows a restore [C132].
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
-from woodpecker.streaming.core import topic_attributes
+from woodpecker.streaming.core import reconciling, topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked, policy_of
+from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
 
@@ -141,14 +144,21 @@ class Changes:
         attributes, age_s = _changed(record, request)
         check_lags(request, record.attributes, attributes)
         count = await self._grow(record, request.partitions)
-        must_check = count > record.partitions or bool(request.activate)
-        version = await self._set_policy(record, attributes, must_check=must_check)
         names = (*dict(request.attributes), *request.without)
-        is_age_due = request.retention_age_s is not None or record.is_policy_unsettled
-        if is_age_due or topic_attributes.must_set_ages(record.retention_age_s, age_s, names):
-            partitions = await self._partitions.of(record)
-            await in_waves(lambda one: self._keep(one, age_s), partitions, MADE_AT_ONCE)
-            await self._tell_leader(record, age_s)
+        must_check = (
+            request.name in self.to_repair
+            or count > record.partitions
+            or bool(request.activate)
+            or request.retention_age_s is not None
+            or topic_attributes.must_set_ages(record.retention_age_s, age_s, names)
+        )
+        wanted = replace(record, attributes=attributes, retention_age_s=age_s)
+        version = record.policy_version
+        if reconciling.needs_mark(record, wanted) or (
+            must_check and not await self._resend(record)
+        ):
+            version = await self._mark(record)
+            await self._settle(replace(wanted, policy_version=version))
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             before = _still(record, before, version)
@@ -173,55 +183,47 @@ class Changes:
         if any(name.startswith(topic_attributes.PREFIX) for name in names):
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             told = [after, *await self._partitions.of(after)]
-            await in_waves(
-                lambda one: self._tell_leader(one, one.retention_age_s), told, MADE_AT_ONCE
-            )
+            await in_waves(lambda one: self._tell_leader(one, after), told, MADE_AT_ONCE)
         return after
 
-    async def _has_policy(self, record: VchannelRecord) -> bool:
-        """Send the record's policy again, and return False if a partition has a later one.
-
-        This writes only to partitions that lack it, such as new ones, or restored ones.
-        """
-        policy = policy_of(record.attributes, record.policy_version)
-        if policy == DEFAULT_POLICY:
-            return True
+    async def _resend(self, record: VchannelRecord) -> bool:
+        """Send what the record says again, and return False if a partition has a later version."""
         try:
-            await send_policy(self._owners, [*await self._partitions.of(record), record], policy)
+            await self._settle(record)
         except Refused as error:
             if error.refusal.kind is not ErrorCode.INVALID:
                 raise
             return False
         return True
 
-    async def _set_policy(
-        self, record: VchannelRecord, attributes: topic_attributes.Attributes, *, must_check: bool
-    ) -> int:
-        """Send the policy to all partitions unless they have it, and return its version [C65]."""
-        is_same = policy_of(attributes) == policy_of(record.attributes)
-        if (
-            is_same
-            and not record.is_policy_unsettled
-            and (not must_check or await self._has_policy(record))
-        ):
-            return record.policy_version
-        # After a restore, a log may know later versions than the record, but not later than now.
+    async def _mark(self, record: VchannelRecord) -> int:
+        """Note in the record that its logs are about to differ, and return the new version."""
+        # A log that an older release restored may know later versions, but none later than now.
         now_ms = self._runtime.now_us() // 1000
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
                 raise no_channel(record.name)
-            if before.attributes != record.attributes:
+            if (before.attributes, before.retention_age_s) != (
+                record.attributes,
+                record.retention_age_s,
+            ):
                 raise _overtaken(record.name)
-            version = max(before.policy_version + 1, now_ms)
-            return replace(before, policy_version=version, is_policy_unsettled=True)
+            return reconciling.unsettled(before, now_ms)
 
         self._unsettled.add(record.name)
         stored = await self._records.change(VCHANNELS.key(record.name), decide)
-        version = stored.record.policy_version
-        partitions = [*await self._partitions.of(record), record]
-        await send_policy(self._owners, partitions, policy_of(attributes, version))
-        return version
+        return stored.record.policy_version
+
+    async def _settle(self, topic: VchannelRecord) -> None:
+        """Bring the policy and age of ``topic`` into the logs of those partitions that lack them."""
+        others = await self._partitions.of(topic)
+        policy = reconciling.retention_of(topic).policy
+        # The policy goes first, because its version also keeps out delayed orders for an age.
+        if policy != DEFAULT_POLICY and await find_level(self._records) >= ARCHIVE:
+            await send_policy(self._owners, [*others, topic], policy)
+        await in_waves(lambda one: self._keep(one, topic), others, MADE_AT_ONCE)
+        await self._tell_leader(topic, topic)
 
     async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:
         """Create the missing partitions, and return how many there are."""
@@ -235,18 +237,19 @@ class Changes:
             await self._inheriting.prepare(record, count)
         return count
 
-    async def _keep(self, record: VchannelRecord, age_s: int | None) -> None:
+    async def _keep(self, record: VchannelRecord, topic: VchannelRecord) -> None:
         """Set the age of a partition: first in its log, where it takes effect."""
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != record.vcid:
                 raise no_channel(record.name)
-            return replace(before, retention_age_s=age_s)
+            return replace(before, retention_age_s=topic.retention_age_s)
 
-        await self._tell_leader(record, age_s)
-        await self._records.change(VCHANNELS.key(record.name), decide)
+        await self._tell_leader(record, topic)
+        if record.retention_age_s != topic.retention_age_s:
+            await self._records.change(VCHANNELS.key(record.name), decide)
 
-    async def _tell_leader(self, record: VchannelRecord, age_s: int | None) -> None:
+    async def _tell_leader(self, record: VchannelRecord, topic: VchannelRecord) -> None:
         """The leader writes nothing if the partition has this age already."""
 
         def make(term: int) -> AppendControl:
@@ -255,7 +258,8 @@ class Changes:
                 term=term,
                 kind="vc-keep",
                 vcid=record.vcid,
-                retention_age_s=age_s,
+                retention_age_s=topic.retention_age_s,
+                version=topic.policy_version,
             )
 
         await self._owners.call(record.pchannel, make)

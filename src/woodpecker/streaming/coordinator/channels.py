@@ -316,8 +316,9 @@ class ChannelManager:
             if record.partitions > 1:
                 await self._make_partitions(name, seen)
             await self._append(record, "vc-create")
-            if (policy := policy_of(record.attributes)) != DEFAULT_POLICY:
+            if policy_of(record.attributes) != DEFAULT_POLICY:
                 others = await self._partitions.of(record) if record.partitions > 1 else ()
+                policy = policy_of(record.attributes, record.policy_version)
                 await send_policy(self._owners, [record, *others], policy)
             seen = await self._advance(name, seen, Life.ACTIVE)
         elif record is not None and record.state is Life.DELETING:
@@ -393,11 +394,11 @@ class ChannelManager:
             while not await self._scan():
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
             while True:
+                for name in list(self._changes.to_repair):
+                    self._jobs.start(f"repair channel {name}", self._changes.repair(name))
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
                 for name in list(self._unfinished):
                     self._jobs.start(f"finish channel {name}", self._finish_again(name))
-                for name in list(self._changes.to_repair):
-                    self._jobs.start(f"repair channel {name}", self._changes.repair(name))
         finally:
             await self._jobs.stop()
             await self._partitions.stop()
@@ -405,6 +406,7 @@ class ChannelManager:
     async def _scan(self) -> bool:
         """Count the channels and note those that to finish or repair. Return False on an error."""
         counts: Counter[str] = Counter()
+        ages: dict[str, int | None] = {}  # of topics, which are listed before their partitions
         start_after = ""
         try:
             while page := await self._records.page(VCHANNELS, start_after=start_after):
@@ -416,6 +418,11 @@ class ChannelManager:
                     has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
                     if has_wrong_age or record.is_policy_unsettled or needs_cover(record):
                         self._changes.to_repair[record.name] = None
+                    if record.state is Life.ACTIVE and (record.topic or record.partitions > 1):
+                        # Older releases changed an age without marking the record.
+                        topic, age_s = record.topic or record.name, record.retention_age_s
+                        if ages.setdefault(topic, age_s) != age_s:
+                            self._changes.to_repair[topic] = None
                 start_after = page[-1].record.name
                 # Yield, because an in-memory store never lets other tasks run.
                 await self._runtime.sleep_ms(0)

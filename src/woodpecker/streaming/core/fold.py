@@ -167,7 +167,7 @@ class Fold:
                 if self.vchannels.create(meta, body) and self.counted_from >= 0:
                     self.offsets[vcid] = Offsets()
             case kinds.Delete():
-                self._delete(vcid, meta.tick)
+                self.drop_channel(vcid, meta.tick)
             case kinds.Grant():
                 self.open.abort_of_producer(body.producer, self.sessions)
                 self.sessions.grant(meta, body.producer, self.limits)
@@ -225,7 +225,8 @@ class Fold:
                 if self.offsets[vcid].next:
                     self.uncopied[vcid] = channel.seq
 
-    def _delete(self, vcid: int, tick: int) -> None:
+    def drop_channel(self, vcid: int, tick: int) -> None:
+        """Remove a channel from all tables, as its ``Delete`` record does."""
         self.open.abort_in_channel(vcid, self.sessions)
         self.vchannels.delete(vcid)
         self.kept.pop(vcid, None)

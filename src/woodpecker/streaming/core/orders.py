@@ -151,11 +151,16 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
     return Write(body=Trim(before=before), vcid=vcid)
 
 
-def judge_keep(fold: Fold, vcid: int, keep: Keep) -> Write | Written | Refuse:
-    """AppendControl vc-keep: how long the channel keeps messages."""
+def judge_keep(
+    fold: Fold, vcid: int, keep: Keep, version: int | None = None
+) -> Write | Written | Refuse:
+    """AppendControl vc-keep: how long the channel keeps messages. ``version`` is as in C65."""
     known = fold.vchannels.get(vcid)
     if known is None:
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+    if version is not None and fold.policies.of(vcid).version > version:
+        text = f"channel {vcid} has its age from a later change; repeat this one if it is wanted"
+        return _refuse(fold, ErrorCode.INVALID, text)
     if known.retention_age_s == keep.retention_age_s:
         return _written(fold, Place(seq=-1))
     return Write(body=keep, vcid=vcid)

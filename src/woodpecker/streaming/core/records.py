@@ -125,8 +125,8 @@ class VchannelRecord:
     partitions: int = 1  # in the record of partition 0
     own_log: bool = False  # each partition has a log for itself
     topic: str = ""  # in those of the others: its name
-    policy_version: int = 0  # raised before a policy is sent to the partitions
-    # The partitions may have another policy than the attributes ask for, until it is sent again.
+    policy_version: int = 0  # raised before a policy or an age is sent to the partitions
+    # The partitions may have another policy or age than this record, until both are sent again.
     is_policy_unsettled: bool = False
     # How many partitions are known to have the channel's subscriptions. Earlier versions left it 0.
     covered: int = 0

@@ -6,6 +6,8 @@
   take their offsets, and the consumer would skip them.
 - [C85] After a restore or a loss, each queue begins a new generation. A worker may still hold a lost
   message, and its acknowledgement would finish the new message that takes the same offset.
+- [C133] A message that became a dead letter during a backup is restored as rejected, so that its dead letter is
+  sent again. The dead-letter channel may have been copied before the letter arrived.
 - [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
 """
@@ -20,10 +22,14 @@ from msgspec import structs
 from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.groups import Committed, Group
-from woodpecker.streaming.core.queue_records import QueueRow
+from woodpecker.streaming.core.queue_records import QueueProgress, QueueRow, Rejection
+from woodpecker.streaming.core.spans import Spans, count_of, include, missing
 from woodpecker.streaming.core.txn_records import PendingOffset
 from woodpecker.streaming.core.values import Position
+
+_EARLIER_REJECTION = Rejection(1, "it was rejected before the backup from which it was restored")
 
 
 def is_within(seq: int, *, earliest: int, tail: int) -> bool:
@@ -73,6 +79,49 @@ def queue_after_loss(row: QueueRow, now_us: int) -> QueueRow:
 
 def subscription_within(record: CursorRecord, fold: Fold) -> CursorRecord:
     """The subscription with nothing acknowledged beyond the end of the folded log [C46]."""
-    end = Position(fold.next_seq, low=fold.low)
+    end = Position(fold.next_seq, low=fold.low, term=fold.term)
     done = min(record.done, end)
+    done = replace(done, term=min(done.term, fold.term))
     return replace(record, done=done, ranges=tuple(one for one in record.ranges if one[1] < end))
+
+
+def remove_group_members(fold: Fold, now_us: int) -> None:
+    """Make all Kafka consumers join again, and so continue at their restored offsets [C131].
+
+    A group member that kept running would otherwise commit offsets of messages that are lost.
+    """
+    for name, group in fold.groups.items():
+        if group.generation is not None and group.generation.members:
+            empty = replace(group.generation, protocol="", leader="", members=())
+            # The offsets of an empty group expire, counted from its tick.
+            fold.groups[name] = replace(group, generation=empty, tick=now_us)
+    for name, row in fold.consumer_groups.items():
+        if row.members:
+            fold.consumer_groups[name] = ConsumerGroup(epoch=row.epoch)
+            fold.groups[name] = replace(fold.groups[name], tick=now_us)
+
+
+def with_letters_unsent(row: QueueRow, during: Iterable[QueueProgress]) -> QueueRow:
+    """The queue as if it had sent none of the dead letters that these records report [C133]."""
+    current = [record for record in during if record.generation == row.generation]
+    dead: list[tuple[int, int]] = []
+    reasons = Spans[Rejection]()
+    for record in current:
+        for first, end in record.dead:
+            include(dead, first, end)
+        for first, end, rejection in record.rejected:
+            reasons.take(first, end)
+            reasons.put(first, end, rejection)
+    rejected = list(row.rejected)
+    for span in dead:
+        rejected += [(*part, _EARLIER_REJECTION) for part in missing(reasons.rows, *span)]
+        rejected += reasons.take(*span)
+    # The offsets below ``first`` are treated as one more finished range, which begins at -1.
+    finished = [part for one in ((-1, row.first), *row.finished) for part in missing(dead, *one)]
+    return structs.replace(
+        row,
+        first=finished[0][1],
+        finished=tuple(finished[1:]),
+        rejected=tuple(sorted(rejected, key=lambda one: one[0])),
+        dead=max(0, row.dead - count_of(dead)),
+    )

@@ -121,10 +121,10 @@ def changed(
 def must_set_ages(age_s: int | None, new_age_s: int | None, named: Collection[str]) -> bool:
     """Whether a change must write the age to every partition. ``named``: the attributes it names.
 
-    An interrupted change can leave partitions with an age that the topic's record does not show, so
-    naming the policy writes the age even if it seems to stay the same.
+    Older releases could leave partitions with an age that the topic's record does not show, so
+    naming a setting sends the age even if it seems to stay the same.
     """
-    return new_age_s != age_s or PREFIX + POLICY in named
+    return new_age_s != age_s or any(name.startswith(PREFIX) for name in named)
 
 
 def _stored_age(retention_ms: str | None) -> int | None:

@@ -127,6 +127,7 @@ class Stop:
     form: EndForm = EndForm.NEVER
     value: int = 0
     index: int = 0
+    term: int = 0  # of the position, or 0 if it is unknown
 
 
 NO_STOP = Stop()

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
@@ -123,12 +124,13 @@ class PchannelLeader:
         fold: Fold,
         index: OffsetIndex,
         earliest: int,
-        level: int = LEVEL,
+        level: int,
+        history: History,
     ) -> None:
         settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
         self.name, self.term = name, term
-        self.log = log
+        self.log, self.history = log, history
         self.writer = writer
         self.runtime = runtime
         self.settings = settings

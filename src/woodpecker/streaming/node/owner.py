@@ -28,6 +28,7 @@ from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core import owner as machine
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.owner import Event, State
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.ticks import minutes_ahead
@@ -36,6 +37,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep.forks import load_history, save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
@@ -301,7 +303,7 @@ class PchannelOwner:
         self._checkpoint = None
         self._progress = Progress()
         try:
-            earliest = await self._log.earliest()
+            earliest, history = await asyncio.gather(self._log.earliest(), load_history(self._log))
             has_loss = LogSpace(self._writer).ends_at_loss
             if has_loss:
                 restoring = Restoring(self._context.records, self._context.runtime)
@@ -314,6 +316,9 @@ class PchannelOwner:
                 )
             index = OffsetIndex(self._log, fold)
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
+            if has_loss:
+                fork = await save_fork(self._log, fold, term, is_loss=True)
+                history = History((*history.forks, fork))
         except WoodpeckerError as error:
             raise Broken(str(error)) from error
         # Check again, because folding takes time.
@@ -334,6 +339,7 @@ class PchannelOwner:
             index,
             earliest,
             self._level,
+            history,
         )
         try:
             await leader.record_term()

@@ -9,6 +9,7 @@ from woodpecker import Log
 from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body
+from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.cursor_positions import CursorPositions
@@ -29,6 +30,7 @@ class Serving(Protocol):
     name: str  # the name of the pchannel
     term: int
     log: Log
+    history: History
     sequencer: Sequencer
     tail: Tail
     runs: Runs

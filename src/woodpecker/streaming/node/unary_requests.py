@@ -200,7 +200,7 @@ def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | 
             return judge_trim(fold, request.vcid, request.trim_before)
         case "vc-keep":
             keep = Keep(retention_age_s=request.retention_age_s)
-            return judge_keep(fold, request.vcid, keep)
+            return judge_keep(fold, request.vcid, keep, request.version)
         case "vc-policy":
             return judge_policy(fold, request.vcid, decode_policy(request.payload))
         case "broadcast":

@@ -281,7 +281,7 @@ class PartitionEnds(_message.Message):
     def __init__(self, vcids: _Optional[_Iterable[int]] = ..., topics: _Optional[_Iterable[str]] = ..., starts: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., more: bool = ...) -> None: ...
 
 class AppendControlRequest(_message.Message):
-    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type")
+    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type", "version")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -294,6 +294,7 @@ class AppendControlRequest(_message.Message):
     BROADCAST_FLOOR_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     kind: str
@@ -306,7 +307,8 @@ class AppendControlRequest(_message.Message):
     broadcast_floor: int
     payload: bytes
     type: str
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ...) -> None: ...
+    version: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ...) -> None: ...
 
 class ControlWritten(_message.Message):
     __slots__ = ("position",)

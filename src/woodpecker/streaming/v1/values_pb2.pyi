@@ -134,14 +134,16 @@ class Start(_message.Message):
     def __init__(self, form: _Optional[_Union[StartForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., low: _Optional[int] = ..., ranges: _Optional[_Iterable[_Union[SeqRange, _Mapping]]] = ...) -> None: ...
 
 class Stop(_message.Message):
-    __slots__ = ("form", "value", "index")
+    __slots__ = ("form", "value", "index", "term")
     FORM_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
     form: EndForm
     value: int
     index: int
-    def __init__(self, form: _Optional[_Union[EndForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
+    term: int
+    def __init__(self, form: _Optional[_Union[EndForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
 
 class Messages(_message.Message):
     __slots__ = ("payloads", "keys", "types", "property_counts", "property_names", "property_values")

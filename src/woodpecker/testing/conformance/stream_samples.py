@@ -105,7 +105,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         consumer=2,
         vcid=5,
         start=START,
-        stop=Stop(form=EndForm.POSITION, value=9, index=1),
+        stop=Stop(form=EndForm.POSITION, value=9, index=1, term=3),
         where=WHERE,
         credit_bytes=1 << 16,
         ticks=True,

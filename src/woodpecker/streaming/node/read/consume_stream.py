@@ -189,7 +189,9 @@ class Consumption:
         if wish.credit_bytes <= 0:
             text = f"consumer {wish.consumer}: credit of {wish.credit_bytes} bytes is too small to deliver anything"
             return Refusal(kind=ErrorCode.INVALID, message=text)
-        return room_problem(self._leader, len(self._places))
+        end = Position(wish.stop.value, wish.stop.index, term=wish.stop.term)
+        cut_off = self._leader.history.refusal_of_end(end)
+        return cut_off or room_problem(self._leader, len(self._places))
 
     async def _begin(self, place: _Place) -> None:
         wish, leader = place.wish, self._leader

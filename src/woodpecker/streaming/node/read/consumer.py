@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
@@ -127,7 +128,10 @@ class ServedConsumer:
         """Return a position from which the client can resume, or None while messages wait [C31]."""
         if self._held is not None or self._is_completing or self.is_ended:
             return None
-        return self._serving.position if self._reader.is_at_tail else self._reader.assembly.next
+        if self._reader.is_at_tail:
+            return self._serving.position
+        # Without a term, the position could be mistaken for a new one after a restore [C131].
+        return replace(self._reader.assembly.next, term=self._serving.term)
 
     @property
     def is_at_tail(self) -> bool:

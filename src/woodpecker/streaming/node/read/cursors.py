@@ -87,6 +87,8 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
     if len(request.ranges) > serving.settings.cursor_ranges:
         text = f"{len(request.ranges)} ranges; the limit is {serving.settings.cursor_ranges}"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+    if refusal := serving.history.refusal(request.done, *(last for _, last in request.ranges)):
+        raise Refused(refusal)
     if request.done.seq > serving.sequencer.acked:
         # A replaced leader's log may end before what its successor has delivered.
         await serving.prove()

@@ -59,6 +59,8 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
         and others.
     """
     channel = await channel_of(place, vcid)
+    if refusal := place.history.refusal(Position(start.value, start.index, term=start.term)):
+        raise Refused(refusal)
     if start.term > place.term:
         raise Refused(
             moved(

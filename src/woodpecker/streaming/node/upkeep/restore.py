@@ -7,8 +7,8 @@ restore that succeeds can be served.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from msgspec import structs
 
@@ -18,9 +18,15 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core import archive
+from woodpecker.streaming.core import archive, reconciling
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
+from woodpecker.streaming.core.queue_records import QueueProgress
+from woodpecker.streaming.core.records import (
+    CheckpointRef,
+    CheckpointsRecord,
+    Life,
+    VchannelRecord,
+)
 from woodpecker.streaming.core.restoring import (
     can_open,
     group_within,
@@ -28,14 +34,47 @@ from woodpecker.streaming.core.restoring import (
     missing_objects,
     pending_within,
     queue_after_loss,
+    remove_group_members,
     subscription_within,
+    with_letters_unsent,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.cursors import vcid_of
+from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.streaming.node.upkeep import checkpoints
+from woodpecker.streaming.node.upkeep.forks import save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, drop_parts_beyond
 
 _log = logging.getLogger("woodpecker.backup")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedLog:
+    """The imported log of a pchannel.
+
+    Attributes:
+        checkpoints: those that the backup lists for it.
+        tail_before: its tail before any log was copied. Older backups do not have it.
+    """
+
+    log: Log
+    checkpoints: Sequence[CheckpointRef]
+    tail_before: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Prepared:
+    """What a restore has found in all logs together.
+
+    Attributes:
+        channels: the records to store, by name.
+        ends: the next offset of each channel, by vcid.
+        broken: an error for each log that no leader could open.
+    """
+
+    channels: Mapping[str, VchannelRecord]
+    ends: Mapping[int, int]
+    broken: Sequence[Corrupt]
 
 
 class Restoring:
@@ -47,42 +86,64 @@ class Restoring:
 
     async def prepare(
         self,
-        logs: Iterable[Log],
-        named: Mapping[str, Sequence[CheckpointRef]],
-        vcids: Iterable[int],
-    ) -> list[Corrupt]:
-        """Record each log's checkpoints and rewind consumers that are past the restored end.
+        logs: Sequence[CopiedLog],
+        channels: Sequence[VchannelRecord],
+        *,
+        term: int,
+        next_vcid: int,
+    ) -> Prepared:
+        """Make the logs of a backup agree with each other, and mark records that they contradict.
 
         Args:
-            named: the checkpoints that the backup lists, by the name of their log.
-            vcids: the channels in the backup. A channel that no log knows yet counts as empty.
+            channels: the records in the backup. A channel that no log knows yet counts as empty.
+            term: the term at which the logs continue.
+            next_vcid: the coordinators had given out only lower vcids when the backup ended.
 
-        Returns: an error for each log that no leader could open.
         Raises: Unavailable, OutcomeUnknown; InvalidRequest if the format is newer.
         """
-        ends = dict.fromkeys(vcids, 0)
-        with_groups: list[Log] = []
+        ends = {one.vcid: 0 for one in channels if one.state is not Life.DELETED}
+        held: dict[int, reconciling.Retention] = {}
+        deleted: set[int] = set()
+        usable: list[CopiedLog] = []
         broken: list[Corrupt] = []
-        for log in logs:
-            await self._choose_checkpoints(log, named.get(log.name, ()))
+        for copied in logs:
+            log = copied.log
+            await self._choose_checkpoints(log, copied.checkpoints)
             await drop_parts_beyond(log, await log.tail())
             try:
-                fold, index = await self._fold(log)
+                fold, _ = await self._fold(log)
                 await _check_archive(log, fold)
             except Corrupt as error:
                 broken.append(error)
                 continue
-            await _rewind_subscriptions(log, fold)
-            if self._renew_queues(fold):
-                await self._save_as_only_checkpoint(log, fold, index)
+            usable.append(copied)
+            await save_fork(log, fold, term, is_loss=False)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
-            if fold.groups or fold.pending_offsets:
-                with_groups.append(log)
-        # Folds can be large, so logs with consumer groups are folded a second time instead of being
-        # kept in memory.
-        for log in with_groups:
-            await self._rewind_groups(log, ends)
-        return broken
+            held |= reconciling.retention_in(fold)
+            deleted |= fold.deleted
+        marked = {one.name: one for one in reconciling.marked_records(channels, held, deleted)}
+        prepared = Prepared(channels=marked, ends=ends, broken=broken)
+        # Folds can be large, so each log is folded a second time instead of being kept in memory.
+        for copied in usable:
+            await self._correct(copied, prepared, next_vcid)
+        return prepared
+
+    async def _correct(self, copied: CopiedLog, prepared: Prepared, next_vcid: int) -> None:
+        """Correct a log's fold and save it as the only checkpoint, so that no leader undoes that.
+
+        Appending records instead would need a writer, and a log in quorum mode has no journals yet.
+        """
+        log = copied.log
+        fold, index = await self._fold(log)
+        before = fold.copy()
+        _follow_records(fold, prepared.channels, next_vcid)
+        await _rewind_subscriptions(log, fold)
+        await _unsend_letters(copied, fold)
+        self._renew_queues(fold)
+        _rewind_groups(fold, prepared.ends)
+        remove_group_members(fold, self._runtime.now_us())
+        if fold != before:
+            await self._save_as_only_checkpoint(log, fold, index)
 
     async def rewind_after_loss(self, log: Log) -> None:
         """Drop what refers to the lost end of a log, before those seqs are used again [C59].
@@ -152,29 +213,6 @@ class Restoring:
         await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress(), index)
         return fold, index
 
-    async def _rewind_groups(self, log: Log, ends: Mapping[int, int]) -> None:
-        """Save the rewound group offsets as the log's only checkpoint.
-
-        That way no leader folds the old commits again. Appending a commit instead would need a
-        writer, and a log in quorum mode has no journals yet.
-        """
-        fold, index = await self._fold(log)
-        groups = {name: group_within(group, ends) for name, group in fold.groups.items()}
-        pending = {name: pending_within(ones, ends) for name, ones in fold.pending_offsets.items()}
-        moved = {name for name, group in groups.items() if group != fold.groups[name]}
-        moved |= {name for name, ones in pending.items() if ones != fold.pending_offsets[name]}
-        if not moved:
-            return
-        fold.groups.update(groups)
-        fold.pending_offsets.update(pending)
-        await self._save_as_only_checkpoint(log, fold, index)
-        for group in sorted(moved):
-            _log.warning(
-                "group %r had read messages that are newer than the backup; "
-                "it continues at the end of the restored partitions",
-                group,
-            )
-
     async def _save_as_only_checkpoint(self, log: Log, fold: Fold, index: OffsetIndex) -> None:
         token = self._runtime.token()
         index.cut(fold)
@@ -182,6 +220,54 @@ class Restoring:
         name = checkpoints.name_of(fold.next_seq, token)
         await self._keep_only(
             log, [await checkpoints.put_checkpoint(log, self._runtime, fold, name)]
+        )
+
+
+def _follow_records(fold: Fold, channels: Mapping[str, VchannelRecord], next_vcid: int) -> None:
+    """Drop the channels that have no record, and pause the retention of unsettled ones [C132]."""
+    for vcid, channel in list(fold.vchannels.items()):
+        record = channels.get(channel.name)
+        if record is None or record.vcid != vcid or record.state is Life.DELETED:
+            # It was created or deleted during the backup. Nobody could ever free its space.
+            if vcid < next_vcid:
+                fold.drop_channel(vcid, fold.last_tick)
+        elif channels.get(record.topic, record).is_policy_unsettled:
+            reconciling.suspend_retention(fold, vcid)
+
+
+async def _unsend_letters(copied: CopiedLog, fold: Fold) -> None:
+    """Have the queues send those dead letters again that the backup may lack [C133]."""
+    during: dict[tuple[int, str], list[QueueProgress]] = {
+        key: [] for key, row in fold.queues.items() if row.settings.dead_letters
+    }
+    if not during or copied.tail_before is None:
+        return
+    log = copied.log
+    begin = max(copied.tail_before, await log.earliest())
+    if begin >= fold.next_seq:
+        return
+    async with log.read_batches(begin, fold.next_seq, follow=True) as batches:
+        async for batch in batches:
+            for piece in pieces_of(batch, log.name):
+                body = piece.meta.column.body
+                if isinstance(body, QueueProgress) and (body.dead or body.rejected):
+                    during.get((body.channel, body.name), []).append(body)
+    for key, records in during.items():
+        fold.queues[key] = with_letters_unsent(fold.queues[key], records)
+
+
+def _rewind_groups(fold: Fold, ends: Mapping[int, int]) -> None:
+    groups = {name: group_within(group, ends) for name, group in fold.groups.items()}
+    pending = {name: pending_within(ones, ends) for name, ones in fold.pending_offsets.items()}
+    moved = {name for name, group in groups.items() if group != fold.groups[name]}
+    moved |= {name for name, ones in pending.items() if ones != fold.pending_offsets[name]}
+    fold.groups.update(groups)
+    fold.pending_offsets.update(pending)
+    for group in sorted(moved):
+        _log.warning(
+            "group %r had read messages that are newer than the backup; "
+            "it continues at the end of the restored partitions",
+            group,
         )
 
 
@@ -199,11 +285,15 @@ async def _check_archive(log: Log, fold: Fold) -> None:
 
 async def _rewind_subscriptions(log: Log, fold: Fold) -> None:
     for cursor in await log.cursors():
-        if vcid_of(cursor.name) is None:
+        vcid = vcid_of(cursor.name)
+        if vcid is None:
+            continue
+        if vcid in fold.deleted:
+            await cursor.delete()
             continue
         found = decode_cursor(
             cursor.data, position=cursor.position, where=f"cursor {cursor.name!r}"
         )
         wanted = subscription_within(found, fold)
-        if wanted != found:
+        if wanted != found or wanted.done.term != found.done.term:
             await cursor.commit(max(wanted.low, await log.earliest()), data=encode_cursor(wanted))

@@ -1,0 +1,23 @@
+"""Encodes a fork as JSON, in the envelope that all records have."""
+
+from __future__ import annotations
+
+from msgspec.json import Decoder
+
+from woodpecker.codec import envelope
+from woodpecker.codec.block import Buffer
+from woodpecker.streaming.core.history import Fork
+
+KIND = "fork"
+MAX_BYTES = 256 << 20
+_DECODER = Decoder(Fork)
+
+
+def encode_fork(fork: Fork) -> bytes:
+    """Encode a fork. Equal forks give equal bytes."""
+    return envelope.encode(KIND, fork, MAX_BYTES)
+
+
+def decode_fork(data: Buffer, *, where: str) -> Fork:
+    """Decode a fork. Raises: Corrupt, or InvalidRequest if a newer version wrote it."""
+    return envelope.decode(KIND, data, _DECODER, MAX_BYTES, where)

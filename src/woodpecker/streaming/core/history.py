@@ -1,0 +1,97 @@
+"""Tells the positions of a log from those that a restore or an accepted loss has cut off.
+
+Such a log uses seqs and offsets a second time. The place where it continued is called a fork.
+
+- [C130] The terms after a restore are above those of the original, and of every earlier restore.
+- [C131] A position from before a fork is accepted only if the log still has both its term and its
+  seq. Kafka's consumers are told that their leader epoch ended at the fork.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.values import Position
+
+# Kafka's leader epochs have 31 bits, which is enough for the seconds from 2023 to 2091.
+_FIRST_SECOND = 1_672_531_200
+LEAST_TERM_JUMP = 100
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fork:
+    """The end of a log at a restore or an accepted loss. The fields are a stored format.
+
+    Attributes:
+        seq: the first seq that is used again.
+        last_term: the term of the last entry that was kept.
+        next_term: no leader after the fork has a lower term.
+        offsets: by vcid, the first Kafka offset that is used again.
+        is_loss: whether an operator accepted a loss, as opposed to restoring a backup.
+    """
+
+    seq: int
+    last_term: int
+    next_term: int
+    offsets: dict[int, int]
+    is_loss: bool = False
+
+
+def term_after_restore(known: Iterable[int], now_us: int) -> int:
+    """Return the term at which a restored store continues, given those in its backup [C130].
+
+    A backup cannot know how often leaders changed after it was made, or whether it was restored
+    before. The clock covers both, because leaders change less often than once a second.
+    """
+    return max(max(known, default=0) + LEAST_TERM_JUMP, now_us // 1_000_000 - _FIRST_SECOND)
+
+
+def is_cut_off(position: Position, fork: Fork) -> bool:
+    """Return whether a position may follow messages that the fork has dropped [C131].
+
+    A term that the log never saw may belong to another restored copy, which can differ anywhere.
+    A position without a term is a plain seq, which always refers to the log as it is now.
+    """
+    if not 0 < position.term < fork.next_term:
+        return False
+    return position.term > fork.last_term or position > Position(fork.seq)
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """All forks of one log, oldest first."""
+
+    forks: tuple[Fork, ...] = ()
+
+    def refusal(self, *positions: Position) -> Refusal | None:
+        """Return the refusal for a request with these positions, if one of them is cut off."""
+        for fork in self.forks:
+            for position in positions:
+                if is_cut_off(position, fork):
+                    seq = min(position.seq, fork.seq)
+                    advice = f"continue at seq {seq}, or open the subscription again"
+                    return _refusal(position, fork, advice, seq)
+        return None
+
+    def refusal_of_end(self, end: Position) -> Refusal | None:
+        """Return the refusal for a read that would end at a position that is cut off."""
+        for fork in self.forks:
+            if is_cut_off(end, fork):
+                return _refusal(end, fork, "read again with another end", -1)
+        return None
+
+    def end_of_term(self, term: int, vcid: int) -> int | None:
+        """Return the offset at which a partition was cut off after ``term``, or None [C131]."""
+        ends = (fork.offsets.get(vcid, 0) for fork in self.forks if term < fork.next_term)
+        return min(ends, default=None)
+
+
+def _refusal(position: Position, fork: Fork, advice: str, resume: int) -> Refusal:
+    event = "lost its newest entries" if fork.is_loss else "was restored from a backup"
+    text = (
+        f"position {position.seq}.{position.index} dates from before this channel's log {event}, "
+        f"and is not in the part that was kept: {advice}"
+    )
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=resume)

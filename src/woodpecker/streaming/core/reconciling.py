@@ -1,0 +1,102 @@
+"""Keeps the record of a channel and the logs of its partitions in agreement.
+
+[C132] The record says what the logs should hold. Whenever they may differ, the record is marked as
+CREATING, DELETING or unsettled, and the coordinator brings the logs into line. A change sets the
+mark before it touches a log. A restore, whose logs are newer than its records, sets it afterwards.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from msgspec import structs
+
+from woodpecker.streaming.core.archive_records import Policy
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.topic_policy import policy_of
+
+ALIVE = (Life.CREATING, Life.ACTIVE)
+
+
+class Retention(NamedTuple):
+    """The settings by which a log deletes the messages of a partition."""
+
+    age_s: int | None
+    policy: Policy
+
+
+def retention_of(topic: VchannelRecord) -> Retention:
+    """Return what the record of a topic asks of each partition."""
+    return Retention(topic.retention_age_s, policy_of(topic.attributes, topic.policy_version))
+
+
+def retention_in(fold: Fold) -> dict[int, Retention]:
+    """Return by vcid what a log applies."""
+    return {
+        vcid: Retention(channel.retention_age_s, fold.policies.of(vcid))
+        for vcid, channel in fold.vchannels.items()
+    }
+
+
+def needs_mark(before: VchannelRecord, after: VchannelRecord) -> bool:
+    """Return whether a change must mark the record before it writes to a log."""
+    return before.is_policy_unsettled or retention_of(before) != retention_of(after)
+
+
+def unsettled(topic: VchannelRecord, least_version: int) -> VchannelRecord:
+    """Mark the record, with a version that makes the logs refuse delayed orders [C65]."""
+    version = max(topic.policy_version + 1, least_version)
+    return replace(topic, policy_version=version, is_policy_unsettled=True)
+
+
+def marked_records(
+    records: Iterable[VchannelRecord], held: Mapping[int, Retention], deleted: Container[int]
+) -> Iterator[VchannelRecord]:
+    """Yield all records of a backup, with a mark on those that its logs contradict.
+
+    Args:
+        held: the result of ``retention_in`` for all logs.
+        deleted: the vcids that the logs have deleted.
+    """
+    topics = defaultdict[str, dict[str, VchannelRecord]](dict)
+    for record in records:
+        if record.state not in ALIVE:
+            yield record
+        elif record.vcid in deleted:
+            yield replace(record, state=Life.DELETING)
+        else:
+            topics[record.topic or record.name][record.name] = record
+    for name, parts in topics.items():
+        if not _is_whole(name, parts):
+            # Partitions are deleted only with their topic, and a deletion cannot be undone [C11].
+            yield from (replace(one, state=Life.DELETING) for one in parts.values())
+            continue
+        found = [held[one.vcid] for one in parts.values() if one.vcid in held]
+        wanted = retention_of(parts[name])
+        if not all(_agrees(one, wanted) for one in found):
+            parts[name] = unsettled(parts[name], max(one.policy.version for one in found) + 1)
+        yield from parts.values()
+
+
+def _is_whole(name: str, parts: Mapping[str, VchannelRecord]) -> bool:
+    topic = parts.get(name)
+    if topic is None:
+        return False
+    names = (partition_name(name, index) for index in range(topic.partitions))
+    return topic.state is Life.CREATING or all(one in parts for one in names)
+
+
+def _agrees(found: Retention, wanted: Retention) -> bool:
+    # A log gets no policy below feature level 3, so its version may be behind the record's.
+    version = max(found.policy.version, wanted.policy.version)
+    return (found.age_s, structs.replace(found.policy, version=version)) == wanted
+
+
+def suspend_retention(fold: Fold, vcid: int) -> None:
+    """Make a restored partition keep everything until the coordinator has settled its record."""
+    fold.vchannels.set_retention(vcid, None)
+    fold.policies.set(vcid, Policy(version=fold.policies.of(vcid).version))

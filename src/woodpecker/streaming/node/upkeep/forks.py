@@ -1,0 +1,32 @@
+"""Stores the forks of a log among its objects, so that every later backup copies them."""
+
+from __future__ import annotations
+
+from woodpecker import Log
+from woodpecker.streaming.codec.forks import decode_fork, encode_fork
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.history import Fork, History
+
+PREFIX = "forks/"
+
+
+async def load_history(log: Log) -> History:
+    """Read all forks of a log. Raises: Corrupt, InvalidRequest, Unavailable."""
+    forks = [
+        decode_fork(await log.objects.get(one.name), where=f"log {log.name!r} object {one.name}")
+        for one in await log.objects.list(PREFIX)
+    ]
+    return History(tuple(forks))
+
+
+async def save_fork(log: Log, fold: Fold, next_term: int, *, is_loss: bool) -> Fork:
+    """Record that the log continues where ``fold`` ends. Raises: Unavailable, OutcomeUnknown."""
+    fork = Fork(
+        seq=fold.next_seq,
+        last_term=fold.term,
+        next_term=next_term,
+        offsets={vcid: offsets.next for vcid, offsets in fold.offsets.items() if offsets.next},
+        is_loss=is_loss,
+    )
+    await log.objects.put(f"{PREFIX}{next_term:020d}-{fork.seq}", encode_fork(fork))
+    return fork

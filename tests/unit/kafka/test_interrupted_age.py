@@ -1,0 +1,76 @@
+"""A change of the retention age reaches all partitions or none [C132]."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, a_store, service_on
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
+from woodpecker.streaming.coordinator.changing import Changes
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.testing.virtual import on_virtual_time
+
+
+def ages(service):
+    (owner,) = service.node.owners.values()
+    return {one.retention_age_s for one in owner.serving.sequencer.fold.vchannels.values()}
+
+
+async def interrupt_change(service):
+    """Give an age to one partition of three, and return the orders that did not arrive."""
+    call, orders = Owners.call, []
+
+    async def crash_half_way(owners, pchannel, make):
+        if getattr(make(0), "kind", "") == "vc-keep":
+            orders.append(lambda: call(owners, pchannel, make))
+            if len(orders) > 1:
+                raise Refused(
+                    Refusal(kind=ErrorCode.INVALID, message="the coordinator has crashed")
+                )
+        return await call(owners, pchannel, make)
+
+    await service.native.create_channel("t", partitions=3)
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidRequest, match="crashed"):  # noqa: PT012  the patch must end with the call
+        patch.setattr(Owners, "call", crash_half_way)
+        await service.native.alter_channel("t", retention_age_s=3)
+    assert ages(service) == {None, 3}
+    return orders[1:]
+
+
+@on_virtual_time
+async def test_an_interrupted_change_is_undone_and_its_delayed_orders_are_refused():
+    async with a_service() as service:
+        (delayed,) = await interrupt_change(service)
+        await asyncio.sleep(5)
+        with pytest.raises(Refused, match="later change"):
+            await delayed()
+        assert ages(service) == {None}
+
+
+@pytest.mark.parametrize(("level", "is_marked"), [(2, True), (LEVEL, True), (4, False)])
+@on_virtual_time
+async def test_the_next_coordinator_undoes_it(monkeypatch, level, is_marked):
+    async with a_store() as store:
+        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+        await records.change(FEATURES, lambda _: Features(level=level))
+        with monkeypatch.context() as patch:
+            patch.setattr(Changes, "repair", lambda *_: asyncio.sleep(0))
+            async with service_on(store) as service:
+                await interrupt_change(service)
+        if not is_marked:
+            # This is what release 27bd2caa left behind.
+            await records.change(
+                VCHANNELS.key("t"), lambda old: replace(old, is_policy_unsettled=False)
+            )
+        async with service_on(store) as service:
+            await asyncio.sleep(5)
+            assert ages(service) == {None}
+            for name in ("t", "t:1", "t:2"):
+                record = (await records.load(VCHANNELS.key(name))).record
+                assert (record.retention_age_s, record.is_policy_unsettled) == (None, False)
