@@ -339,7 +339,7 @@ class Channel(Shown):
 
     @property
     def partitions(self) -> int:
-        """The number of partitions when the handle was opened."""
+        """The number of partitions that the handle covers. It rises when the channel grows."""
         return self._inner.partitions
 
     @property

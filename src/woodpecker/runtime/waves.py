@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 Item = TypeVar("Item")
@@ -28,14 +28,15 @@ async def in_waves(
     load = 0
     for item in items:
         if wave and load + weight(item) > most:
-            results += await _together(work, wave)
+            results += await together(work, wave)
             wave, load = [], 0
         wave.append(item)
         load += weight(item)
-    return results + await _together(work, wave)
+    return results + await together(work, wave)
 
 
-async def _together(work: Callable[[Item], Awaitable[Result]], wave: list[Item]) -> list[Result]:
+async def together(work: Callable[[Item], Awaitable[Result]], wave: Sequence[Item]) -> list[Result]:
+    """Apply ``work`` to all items at once, and raise the first error when all have ended."""
     # One item is the usual case, and needs no task.
     if len(wave) <= 1:
         return [await work(item) for item in wave]

@@ -23,7 +23,6 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
-from woodpecker.streaming.client.partitioned import PartitionedBatches
 from woodpecker.streaming.client.places import parse_stop
 from woodpecker.streaming.client.shared_opening import SharedOptions
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -145,11 +144,7 @@ async def _reading(
             return
     parts = [channel.partition(number) for number in range(channel.partitions)]
     ends = await asyncio.gather(*(_end_in(part, stop) for part in parts))
-    each = [
-        part.consume_batches(start, end=end, where=where)
-        for part, end in zip(parts, ends, strict=True)
-    ]
-    async with each[0] if len(each) == 1 else PartitionedBatches(runtime, each) as batches:
+    async with channel.consume_until(start, ends, where) as batches:
         yield batches
 
 

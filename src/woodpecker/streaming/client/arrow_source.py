@@ -65,11 +65,14 @@ class ChannelSource:
 
     fixed = pa.schema(COLUMNS)
 
-    def __init__(self, runtime: Runtime, name: str, parts: Sequence[Part]) -> None:
-        self.partitions = len(parts)
+    def __init__(
+        self, runtime: Runtime, name: str, find_parts: Callable[[], Awaitable[Sequence[Part]]]
+    ) -> None:
+        self.partitions = 0
         self._runtime = runtime
         self._name = name
-        self._parts = parts
+        self._find_parts = find_parts
+        self._parts: Sequence[Part] = ()
         self._points: Sequence[Position] = ()
 
     def __str__(self) -> str:
@@ -77,6 +80,8 @@ class ChannelSource:
 
     async def pin(self) -> None:
         """Note how far each partition can be read without waiting for a message or a transaction."""
+        self._parts = await self._find_parts()
+        self.partitions = len(self._parts)
         self._points = await asyncio.gather(*(part.stable_point() for part in self._parts))
 
     async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:

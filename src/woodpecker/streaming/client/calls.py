@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable, WoodpeckerError
@@ -19,6 +20,7 @@ ADVICE = (
     "; does `woodpecker up` or a coordinator run at that address? One with TLS needs WOODPECKER_TLS_CA "
     "(tls_ca=), one without TLS takes none"
 )
+REACH_MS = 3_000
 
 Reply = TypeVar("Reply")
 
@@ -89,6 +91,24 @@ async def ask_coordinator(
         raise Refused(met)
 
     return await question.until_answered(once)
+
+
+async def ask_if_reachable(env: Environment, request: Request[Reply], what: str) -> Reply | None:
+    """Like ``ask_coordinator``, but return None instead of waiting for a coordinator to appear."""
+    question: _Question[Reply] = _Question(env, what, changes=False)
+    is_busy = False
+    with suppress(TimeoutError):
+        async with asyncio.timeout(min(REACH_MS, env.timeout_ms) / 1000):
+            for address in env.routing.in_turn():
+                try:
+                    return await question.put(address, request)
+                except Refused as error:
+                    if error.refusal.kind not in HANDLED:
+                        raise as_error(error.refusal, what) from None
+                    if is_busy := error.refusal.kind is ErrorCode.LATER:
+                        break
+                    env.routing.lead(error.refusal.address)
+    return await ask_coordinator(env, request, what) if is_busy else None
 
 
 class _Question(Generic[Reply]):

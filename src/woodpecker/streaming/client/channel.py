@@ -12,16 +12,13 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.consumer import Asked
-from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
+from woodpecker.streaming.client.deliveries import BatchConsumption, ChannelDeliveries, Consumption
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.lanes import Lanes
+from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.messages import Message, TickSignal, as_where
 from woodpecker.streaming.client.partitioned import (
-    PartitionedBatches,
-    PartitionedConsumption,
     PartitionedProducer,
-    PartitionedSubscription,
-    one_partition,
 )
 from woodpecker.streaming.client.places import (
     StartInput,
@@ -49,7 +46,8 @@ class Channel(ChannelAdmin):
     """A handle to a channel, or to one of its partitions.
 
     Handles are cheap and do not need to be closed. If the channel is deleted, the handle's calls
-    raise ``NotFound``, even if a new channel gets the same name.
+    raise ``NotFound``, even if a new channel gets the same name. A handle to a whole channel
+    also covers the partitions that are added later, and so do its running readers.
 
     A position or a seq belongs to one partition. If you pass one to a handle that covers several
     partitions, the call raises ``InvalidRequest``, so call ``partition`` first. A time, such as a
@@ -59,19 +57,25 @@ class Channel(ChannelAdmin):
         name: The name of the channel.
         attributes: Your own keys and values, as stored with the channel.
         retention_age_s: How long messages are kept, or None if there is no limit.
-        partitions: The number of partitions when the handle was opened.
     """
 
-    _parts: Sequence[Channel]
-
     def __init__(
-        self, env: Environment, lanes: Lanes, info: ChannelInfo, others: Sequence[ChannelInfo] = ()
+        self,
+        env: Environment,
+        lanes: Lanes,
+        info: ChannelInfo,
+        others: Sequence[ChannelInfo] = (),
+        layout: Layout | None = None,
     ) -> None:
-        """Internal: the client creates handles. ``others`` are the partitions from 1 on."""
-        self._parts = [Channel(env, lanes, one) for one in (info, *others)] if others else []
-        super().__init__(env, lanes, (info, *others))
-        self.attributes = dict(info.attributes)
-        self.retention_age_s = info.retention_age_s
+        """Internal: the client creates handles. Without ``layout``, the partitions are fixed."""
+        super().__init__(env, lanes, layout or Layout(env, (info, *others), is_whole=bool(others)))
+        self.attributes = dict(self._info.attributes)
+        self.retention_age_s = self._info.retention_age_s
+
+    @property
+    def partitions(self) -> int:
+        """The number of partitions that the handle covers. It rises when the channel grows."""
+        return len(self._layout.partitions)
 
     @property
     def vcid(self) -> int:
@@ -123,7 +127,7 @@ class Channel(ChannelAdmin):
         """
         if not 0 <= number < self.partitions:
             raise InvalidRequest(f"channel {self.name!r} has partitions 0 to {self.partitions - 1}")
-        return self._parts[number] if self._parts else self
+        return Channel(self._env, self._lanes, self._layout.partitions[number])
 
     def producer(self, name: str | None = None) -> Producer:
         """Return a producer for this channel, to use in ``async with``.
@@ -133,10 +137,8 @@ class Channel(ChannelAdmin):
                 the same name, and aborts the earlier producer's open transactions. A producer
                 without a name fences nobody.
         """
-        if self._parts:
-            names = [name and f"{name}:{number}" for number in range(self.partitions)]
-            parts = [part.producer(own) for part, own in zip(self._parts, names, strict=True)]
-            return PartitionedProducer(self._env, self.name, parts)
+        if self._layout.is_whole:
+            return PartitionedProducer(self._env, self._lanes, self._layout, name)
         return Producer(self._env, self._lanes.produce(self.pchannel), self._info, name)
 
     @overload
@@ -188,15 +190,8 @@ class Channel(ChannelAdmin):
             InvalidRequest: ``start`` or ``end`` is invalid. ``Consumption`` lists the errors during
                 iteration.
         """
-        if self._parts:
-            if ticks:
-                raise one_partition(self.name, self.partitions, "a signal of time")
-            return PartitionedConsumption(
-                self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
-            )
         asked = self._asked(start, end, where, ticks=ticks)
-        lane = self._lanes.consume(self.pchannel, has_end=end is not None)
-        return Consumption(lane, asked, credit_bytes)
+        return Consumption.over(ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes))
 
     def consume_batches(
         self,
@@ -211,11 +206,19 @@ class Channel(ChannelAdmin):
         Each list holds messages that were written together, or a whole transaction. The arguments
         and errors are those of ``consume``, except that there is no ``ticks``.
         """
-        if self._parts:
-            return self._all_batches(start, end, where=where, credit_bytes=credit_bytes)
         asked = self._asked(start, end, where, ticks=False)
-        lane = self._lanes.consume(self.pchannel, has_end=end is not None)
-        return BatchConsumption(lane, asked, credit_bytes)
+        return BatchConsumption.over(
+            ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes)
+        )
+
+    def consume_until(
+        self, start: StartInput, ends: Sequence[StopInput], where: Where
+    ) -> BatchConsumption:
+        """Internal: like ``consume_batches``, with an end of its own for each partition."""
+        asked, stops = self._asked(start, "tail", where, ticks=False), list(map(parse_stop, ends))
+        return BatchConsumption.over(
+            ChannelDeliveries(self._lanes, self._layout, asked, None, stops)
+        )
 
     def to_arrow(
         self,
@@ -246,18 +249,23 @@ class Channel(ChannelAdmin):
             unknown_fields=unknown_fields,
             infer_rows=infer_rows,
         )
-        if self._parts:
-            self._check_places(start, end)
-        parts = [
-            arrow_source.Part(
-                number=part.partition_number,
-                lane=partial(self._lanes.consume, part.pchannel, has_end=True),
-                asked=replace(self._asked(start, end, where, ticks=False), vcid=part.vcid),
-                stable_point=partial(part.read_point, stable=True),
-            )
-            for part in self._parts or [self]
-        ]
-        source = arrow_source.ChannelSource(self._env.runtime, self.name, parts)
+        asked = self._asked(start, end, where, ticks=False)
+        self._layout.check_places(asked.start, asked.stop)
+
+        async def find_parts() -> list[arrow_source.Part]:
+            await self._layout.current()
+            self._layout.check_places(asked.start, asked.stop)
+            return [
+                arrow_source.Part(
+                    number=part.partition_number,
+                    lane=partial(self._lanes.consume, part.pchannel, has_end=True),
+                    asked=replace(asked, vcid=part.vcid),
+                    stable_point=partial(part.read_point, stable=True),
+                )
+                for part in map(self.partition, range(self.partitions))
+            ]
+
+        source = arrow_source.ChannelSource(self._env.runtime, self.name, find_parts)
         return stream.ArrowStream(source, form)
 
     @overload
@@ -348,24 +356,26 @@ class Channel(ChannelAdmin):
             ordered=ordered,
             prefetch=prefetch,
         )
+        begin = parse_lasting_start(start, self._env.runtime.now_us())
+        self._layout.check_places(begin)
+        kept = None if where is None else as_where(where)
         if not shared:
             options.refuse_any()
-            return self._subscribe_alone(cursor, start, where)
-        if self._parts:
-            self._check_places(start)
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        request = options.request(cursor, begin, None if where is None else as_where(where))
-        return SharedSubscription(self._env, self._lanes.work, self._infos, request, prefetch)
-
-    def _subscribe_alone(self, cursor: str, start: StartInput, where: Where | None) -> Subscription:
-        if self._parts:
-            self._check_places(start)
-            each = [part.subscribe(cursor, start=start, where=where) for part in self._parts]
-            return PartitionedSubscription(self._env, self.name, each)
-        lane = self._lanes.consume(self.pchannel)
-        kept = None if where is None else as_where(where)
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        return Subscription(self._env, lane, self._info, cursor, begin, kept)
+            lane_of = self._lanes.consume
+            return Subscription(
+                self._env,
+                lane_of(self.pchannel),
+                self._info,
+                cursor,
+                begin,
+                kept,
+                layout=self._layout,
+                lane_of=lane_of,
+            )
+        request = options.request(cursor, begin, kept)
+        return SharedSubscription(
+            self._env, self._lanes.work, self._layout.partitions, request, prefetch, self._layout
+        )
 
     async def read_point(self, *, stable: bool = False) -> Position:
         """Return how far you must read to see every message that the server has acknowledged.
@@ -380,22 +390,12 @@ class Channel(ChannelAdmin):
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            raise one_partition(self.name, self.partitions, "a read point")
+        await self._layout.catch_up()
+        self._layout.require_one("a read point")
         request = GetReadPoint(pchannel=self.pchannel, vcid=self.vcid)
         what = f"read point of channel {self.name!r}"
         point = await ask_owner(self._env, self.pchannel, request, what)
         return point.stable if stable and point.stable is not None else point.position
-
-    def _all_batches(
-        self, start: StartInput, end: StopInput, *, where: Where, credit_bytes: int | None
-    ) -> PartitionedBatches:
-        self._check_places(start, end)
-        each = [
-            part.consume_batches(start, end=end, where=where, credit_bytes=credit_bytes)
-            for part in self._parts
-        ]
-        return PartitionedBatches(self._env.runtime, each)
 
     def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
         return Asked(

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
+from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.lanes import Lanes
-from woodpecker.streaming.client.messages import Tick
-from woodpecker.streaming.client.partitioned import one_partition
-from woodpecker.streaming.client.places import StartInput, StopInput, parse_lasting_start
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.places import StartInput, parse_lasting_start
 from woodpecker.streaming.client.queue_admin import QueueAdmin
 from woodpecker.streaming.client.subscription_admin import (
     Lag,
@@ -19,20 +18,16 @@ from woodpecker.streaming.client.subscription_admin import (
     sum_of,
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
-from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.core.values import Position, Start
 
 
 class ChannelAdmin(QueueAdmin):
     """The base of ``Channel``."""
 
-    _parts: Sequence[ChannelAdmin]  # empty if the handle covers only one partition
-
-    def __init__(self, env: Environment, lanes: Lanes, partitions: Sequence[ChannelInfo]) -> None:
-        super().__init__(env, lanes, partitions)
-        self._info = partitions[0]
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
+        super().__init__(env, lanes, layout)
+        self._info = layout.first
         self.name = self._info.name
-        self.partitions = len(partitions)
 
     async def subscriptions(self) -> list[SubscriptionState]:
         """Return the state of each subscription in each partition, sorted by name.
@@ -41,11 +36,9 @@ class ChannelAdmin(QueueAdmin):
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            found = await asyncio.gather(*(part.subscriptions() for part in self._parts))
-            states = [replace(one, partition=at) for at, each in enumerate(found) for one in each]
-            return sorted(states, key=lambda state: (state.name, state.partition))
-        return await self._standing.all()
+        found = await together(SubscriptionAdmin.all, await self._admins())
+        states = [replace(one, partition=at) for at, each in enumerate(found) for one in each]
+        return sorted(states, key=lambda state: (state.name, state.partition))
 
     async def lag(self, cursor: str, *, count_for_s: float = 5.0) -> Lag:
         """Measure the backlog of a subscription by counting its unacknowledged messages.
@@ -58,10 +51,8 @@ class ChannelAdmin(QueueAdmin):
             OutOfRange: The subscription's next message has been removed.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            counting = (part.lag(cursor, count_for_s=count_for_s) for part in self._parts)
-            return sum_of(await asyncio.gather(*counting))
-        return await self._standing.lag(cursor, count_for_s)
+        admins = await self._admins()
+        return sum_of(await together(lambda one: one.lag(cursor, count_for_s), admins))
 
     async def count(self, start: StartInput = "earliest", *, count_for_s: float = 5.0) -> Lag:
         """Count the messages from ``start`` to the end of the channel by reading them.
@@ -74,12 +65,8 @@ class ChannelAdmin(QueueAdmin):
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            self._check_places(start)
-            counting = (part.count(start, count_for_s=count_for_s) for part in self._parts)
-            return sum_of(await asyncio.gather(*counting))
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        return await self._standing.count_from(begin, count_for_s)
+        begin, admins = await self._from(start)
+        return sum_of(await together(lambda one: one.count_from(begin, count_for_s), admins))
 
     async def reset_subscription(self, cursor: str, start: StartInput) -> Position:
         """Move a subscription to ``start``, which takes the same values as in ``consume``.
@@ -95,12 +82,8 @@ class ChannelAdmin(QueueAdmin):
             OutOfRange: ``start`` is outside the messages that the channel holds.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            self._check_places(start)
-            moved = (part.reset_subscription(cursor, start) for part in self._parts)
-            return (await asyncio.gather(*moved))[0]
-        begin = parse_lasting_start(start, self._env.runtime.now_us())
-        return await self._standing.reset(cursor, begin)
+        begin, admins = await self._from(start)
+        return (await together(lambda one: one.reset(cursor, begin), admins))[0]
 
     async def trim(
         self,
@@ -127,31 +110,23 @@ class ChannelAdmin(QueueAdmin):
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
-        if self._parts:
-            self._check_places(before)
-            trims = (
-                part.trim(before, dry_run=dry_run, hold=hold, count_for_s=count_for_s)
-                for part in self._parts
-            )
-            return all_of(await asyncio.gather(*trims))
-        begin = parse_lasting_start(before, self._env.runtime.now_us())
-        return await trim(
-            self._standing, begin, dry_run=dry_run, hold=hold, count_for_s=count_for_s
-        )
+        begin, admins = await self._from(before)
+        trim_one = partial(trim, start=begin, dry_run=dry_run, hold=hold, count_for_s=count_for_s)
+        return all_of(await together(trim_one, admins))
 
     async def delete_subscription(self, cursor: str) -> None:
         """Delete a subscription if it exists, so that it stops holding back retention."""
-        for part in self._parts:
-            await part.delete_subscription(cursor)
-        if not self._parts:
-            await self._standing.delete(cursor)
+        # Partition 0 comes first, because added partitions inherit from it [C152].
+        await self._admin_of(self._info).delete(cursor)
+        _, *others = await self._layout.settle(cursor, waits=self._layout.is_whole)
+        await together(lambda info: self._admin_of(info).delete(cursor), others)
 
-    @property
-    def _standing(self) -> SubscriptionAdmin:
-        return self._admin_of(self._info)
+    async def _admins(self) -> list[SubscriptionAdmin]:
+        return [self._admin_of(info) for info in await self._layout.current()]
 
-    def _check_places(self, *places: StartInput | StopInput) -> None:
-        """Times are the same in all partitions, positions are not. Raises: InvalidRequest."""
-        for place in places:
-            if isinstance(place, Position | int) and not isinstance(place, Tick):
-                raise one_partition(self.name, self.partitions, f"the position {place}")
+    async def _from(self, start: StartInput) -> tuple[Start, list[SubscriptionAdmin]]:
+        """Parse a place, and return it with the partitions that it applies to."""
+        begin = parse_lasting_start(start, self._env.runtime.now_us())
+        admins = await self._admins()
+        self._layout.check_places(begin)
+        return begin, admins

@@ -7,14 +7,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Self
 
 from woodpecker.core.ids import check_name
-from woodpecker.errors import Closed, InvalidRequest, NotFound
+from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.lanes import Lanes
-from woodpecker.streaming.client.locating import locate, partitions_of
+from woodpecker.streaming.client.layout import Layouts
+from woodpecker.streaming.client.locating import FIRST_PARTITION, locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, as_bytes
 from woodpecker.streaming.client.policy import (
     Compaction,
@@ -82,6 +83,7 @@ class StreamingClient:
             name=name,
         )
         self._lanes: Lanes | None = None
+        self._layouts = Layouts(self._env)
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -113,6 +115,7 @@ class StreamingClient:
         if lanes is not None:
             await lanes.close()
             await self._env.routing.close()
+            await self._layouts.close()
         if is_first:
             await self._env.dialer.close()
 
@@ -183,10 +186,18 @@ class StreamingClient:
             activate=tuple(settings),
         )
         self._check()
-        info = await ask_coordinator(self._env, request, f"create channel {name!r}", changes=True)
+        announcements = self._layouts.announcements
+        try:
+            info = await ask_coordinator(
+                self._env, request, f"create channel {name!r}", changes=True
+            )
+        except AlreadyExists:
+            if exist_ok and name.endswith(FIRST_PARTITION):
+                return await self.open_channel(name)
+            raise
         if not exist_ok:
             check_applied(info, compact, retention_bytes)
-        return await self._opened(info)
+        return self._handle(name, await partitions_of(self._env, info), announcements)
 
     async def create_channels(
         self,
@@ -242,9 +253,9 @@ class StreamingClient:
             NotFound: There is no such channel.
             Unavailable: The service is unreachable.
         """
-        lanes = self._check()
-        first, *others = await locate(self._env, name)
-        return Channel(self._env, lanes, first, others)
+        self._check()
+        announcements = self._layouts.announcements
+        return self._handle(name, await locate(self._env, name), announcements)
 
     async def alter_channel(
         self,
@@ -261,8 +272,8 @@ class StreamingClient:
         Args:
             name: The name of the channel.
             partitions: The new number of partitions, which cannot be lower than before. Keys then
-                map to other partitions, but existing messages do not move. Handles that are already
-                open keep using the old number.
+                map to other partitions, but existing messages do not move. Subscriptions cover a
+                new partition from its first message, and open handles and readers find it.
             retention_age_s: The age from which messages may be removed. 0 removes the age limit.
             attributes: The attributes to add or replace. The others are kept.
             compact: Turn compaction on or off. This does not change retention by age or size.
@@ -284,14 +295,22 @@ class StreamingClient:
             retention_bytes=checked_amount("retention_bytes", retention_bytes),
             activate=tuple(settings),
         )
+        announcements = self._layouts.announcements
         info = await ask_coordinator(self._env, request, f"alter channel {name!r}")
         check_applied(info, compact, retention_bytes)
-        return await self._opened(info)
+        found = await partitions_of(self._env, info)
+        if partitions is not None:
+            self._layouts.extend(found)
+        return self._handle(name, found, announcements)
 
-    async def _opened(self, info: ChannelInfo) -> Channel:
-        """With all of its partitions."""
-        lanes = self._check()
-        return Channel(self._env, lanes, info, (await partitions_of(self._env, info))[1:])
+    def _handle(self, name: str, partitions: Sequence[ChannelInfo], announcements: int) -> Channel:
+        """Return a handle to what ``name`` stands for: a whole channel, or one partition."""
+        lanes, first = self._check(), partitions[0]
+        if first.name == name and not first.topic:
+            return Channel(
+                self._env, lanes, first, layout=self._layouts.whole(partitions, announcements)
+            )
+        return Channel(self._env, lanes, first)
 
     async def list_channels(self, prefix: str = "") -> list[str]:
         """Return the sorted names of the channels that start with ``prefix``.

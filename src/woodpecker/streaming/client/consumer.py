@@ -170,7 +170,7 @@ class Consumer:
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
         self.is_over, self.error = True, error
-        self.wakeup.wake()
+        self.on_change()
 
     # --- whoever iterates ---
 

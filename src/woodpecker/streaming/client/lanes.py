@@ -21,7 +21,7 @@ class Lanes:
 
     def produce(self, pchannel: str) -> ProduceLane:
         """Where producers of a pchannel send. Raises: Closed."""
-        self._check()
+        self.check()
         if pchannel not in self._produce:
             self._produce[pchannel] = ProduceLane(self._env, pchannel)
         return self._produce[pchannel]
@@ -32,7 +32,7 @@ class Lanes:
         Reads that have an end get a stream of their own. They fill it with stored messages, behind
         which the new messages of other consumers would have to wait.
         """
-        self._check()
+        self.check()
         key = pchannel, has_end
         if key not in self._consume:
             self._consume[key] = ConsumeLane(self._env, pchannel)
@@ -40,7 +40,7 @@ class Lanes:
 
     def work(self, pchannel: str) -> WorkLane:
         """Where the workers of a pchannel's shared subscriptions receive. Raises: Closed."""
-        self._check()
+        self.check()
         if pchannel not in self._work:
             self._work[pchannel] = WorkLane(self._env, pchannel)
         return self._work[pchannel]
@@ -55,6 +55,7 @@ class Lanes:
         for working in self._work.values():
             await working.close()
 
-    def _check(self) -> None:
+    def check(self) -> None:
+        """Raise Closed if the client is closed."""
         if self.is_closed:
             raise Closed("this client is closed; connect again")

@@ -27,13 +27,15 @@ async def locate(env: Environment, name: str) -> list[ChannelInfo]:
     raise NotFound(f"there is no channel {name!r}; create_channel() makes one")
 
 
-async def partitions_of(env: Environment, first: ChannelInfo) -> list[ChannelInfo]:
+async def partitions_of(
+    env: Environment, first: ChannelInfo, *, cached: bool = False
+) -> list[ChannelInfo]:
     """Return all partitions of a channel in order. Raises: NotFound, Unavailable."""
     if first.partitions == 1:
         return [first]
     names = [partition_name(first.name, number) for number in range(1, first.partitions)]
     what = f"open partitions of channel {first.name!r}"
-    found = (await ask_coordinator(env, Locate(names=names), what)).channels
+    found = (await ask_coordinator(env, Locate(names=names, cached=cached), what)).channels
     if len(found) < len(names):
         raise NotFound(f"channel {first.name!r} is being deleted")
     by_name = {one.name: one for one in found}

@@ -1,311 +1,162 @@
-"""Sending to a channel with partitions, and reading all of them: each keeps its order.
-
-What is of one place or of one batch is of one partition: name it (``orders:3``; the first one is ``orders:0``).
-"""
+"""The producer of a whole channel, which chooses a partition for each message."""
 
 from __future__ import annotations
 
 import asyncio
-import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Sequence
-from typing import Any, Generic, Self, TypeVar
+import logging
+from collections.abc import Iterable
+from typing import Self
 
-from woodpecker.errors import Closed, InvalidRequest
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.threads import post
-from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
+from woodpecker.errors import Overloaded, Unavailable, WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.messages import (
-    Message,
-    Payload,
-    PropertyInput,
-    Text,
-    as_message,
-    tell_partition,
-)
+from woodpecker.streaming.client.lanes import Lanes
+from woodpecker.streaming.client.layout import RETRY_MS, Layout
+from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
 from woodpecker.streaming.client.producer import Producer, Transaction
-from woodpecker.streaming.client.session import ProducerSession
-from woodpecker.streaming.client.subscriptions import Subscription
 from woodpecker.streaming.core.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 
 STICK_BYTES = 16 << 10  # of messages without a key, before they go to another partition
-AHEAD = 1  # deliveries of a partition that wait to be taken
 
-Item = TypeVar("Item")
-
-
-def one_partition(name: str, count: int, what: str) -> InvalidRequest:
-    """What cannot be done with all of them at once."""
-    return InvalidRequest(
-        f"channel {name!r} has {count} partitions, and {what} applies to a single partition: open {name + ':0'!r} to "
-        f"{f'{name}:{count - 1}'!r}"
-    )
+_log = logging.getLogger("woodpecker.streaming")
 
 
 class PartitionedProducer(Producer):
-    """Messages with the same key go to the same partition, as Kafka's clients send them; others in turn."""
+    """Sends each key to one partition, as Kafka's clients do, and other messages to each in turn.
 
-    def __init__(self, env: Environment, name: str, parts: Sequence[Producer]) -> None:
-        self.name = parts[0].name
-        self._env = env
-        self._channel = name
-        self._parts = parts
-        self._at = int(env.runtime.random() * len(parts))
+    It is itself the producer of partition 0, so a channel with one partition pays nothing for it.
+    """
+
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout, name: str | None) -> None:
+        super().__init__(env, lanes.produce(layout.first.pchannel), layout.first, name)
+        self._lanes = lanes
+        self._layout = layout
+        self._parts: list[Producer] = [self]
+        self._tasks = TaskSet(env.runtime)
+        self._adding = asyncio.Lock()
+        self._keeps_to_first = False
+        self._at = 0  # the partition for messages without a key
         self._sent_bytes = 0  # there
 
     def __repr__(self) -> str:
-        return f"<Producer of channel {self._channel!r} with {len(self._parts)} partitions>"
-
-    @property
-    def session(self) -> ProducerSession:
-        """Of the first partition. Raises: Closed."""
-        return self._parts[0].session
+        count = len(self._layout.partitions)
+        if count == 1:
+            return super().__repr__()
+        return f"<Producer of channel {self._info.name!r} with {count} partitions>"
 
     async def open(self) -> Self:
         """See ``Producer``."""
+        if self._session is not None:
+            return await super().open()
+        await self._layout.catch_up()
+        if self.name and self._info.partitions > 1:
+            self._session_name = f"{self.name}:0"
         try:
-            await asyncio.gather(*(part.open() for part in self._parts))
+            await super().open()
+            await self._open_added()
         except BaseException:
             await self._leave()
             raise
+        # A named producer may have been replaced without knowing it. By opening a new partition,
+        # it would fence its successor there.
+        if self.name is None:
+            self._layout.followers[self] = None
         return self
+
+    async def _open_added(self) -> None:
+        while infos := self._layout.partitions[len(self._parts) :]:
+            added = [
+                Producer(
+                    self._env,
+                    self._lanes.produce(info.pchannel),
+                    info,
+                    self.name and f"{self.name}:{number}",
+                )
+                for number, info in enumerate(infos, len(self._parts))
+            ]
+            try:
+                await together(Producer.open, added)
+            except BaseException:
+                await together(Producer.close, added)
+                raise
+            self._parts += added
+            self._at = int(self._env.runtime.random() * len(self._parts))
+            self._route = None if self._keeps_to_first else self._part_for
+
+    def on_growth(self) -> None:
+        """See ``Follower``."""
+        self._tasks.spawn(self._follow(), f"new partitions of {self._info.name}")
+
+    async def _follow(self) -> None:
+        async with self._adding:
+            while not self._keeps_to_first:
+                try:
+                    await self._open_added()
+                except (Unavailable, Overloaded):
+                    await self._env.runtime.sleep_ms(RETRY_MS)
+                    continue
+                except WoodpeckerError as error:
+                    _log.warning("a producer does not use the new partitions: %s", error)
+                return
 
     async def close(self) -> None:
         """See ``Producer``."""
-        await _all(part.close() for part in self._parts)
+        if self._session is not None and not self._is_closed:
+            try:
+                await self.flush()
+            finally:
+                await self._leave()
 
     async def _leave(self) -> None:
-        await _all(part._leave() for part in self._parts)  # noqa: SLF001
-
-    async def send(
-        self,
-        payload: Payload | Message,
-        *,
-        key: Text | None = None,
-        properties: PropertyInput | None = None,
-        type: str | None = None,
-        ephemeral: bool = False,
-    ) -> Position | None:
-        """See ``Producer``; the position is in the partition."""
-        message = as_message(self.message(payload, key, properties, type))
-        return await self._part_for(message).send(message, ephemeral=ephemeral)
+        self._layout.followers.pop(self, None)
+        try:
+            await cancel_and_wait(*self._tasks)
+        finally:
+            await together(Producer._leave, self._parts)  # noqa: SLF001  its own base class
 
     async def send_many(
         self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
     ) -> list[Position]:
         """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
-        batch = [as_message(item) for item in messages]
-        keys = {message.key for message in batch}
+        if self._keeps_to_first:
+            return await super().send_many(messages, ephemeral=ephemeral)
+        batch, part = as_items(messages), self._parts[0]
+        keys = {None if isinstance(item, bytes) else item.key for item in batch}
         if len(keys) > 1 or None in keys:
-            raise one_partition(self._channel, len(self._parts), "a batch with no common key")
-        return await self._part_for(batch[0]).send_many(batch, ephemeral=ephemeral) if batch else []
-
-    def submit(
-        self,
-        payload: Payload | Message,
-        *,
-        key: Text | None = None,
-        properties: PropertyInput | None = None,
-        type: str | None = None,
-    ) -> asyncio.Future[Position]:
-        """See ``Producer``."""
-        message = as_message(self.message(payload, key, properties, type))
-        return self._part_for(message).submit(message)
+            self._need_one("a batch with no common key")
+        elif batch and self._route is not None:
+            part = self._route(batch[0])
+        return await Producer.send_many(part, batch, ephemeral=ephemeral)
 
     async def flush(self) -> None:
         """See ``Producer``."""
-        await _all(part.flush() for part in self._parts)
+        await together(Producer.flush, self._parts)
 
     async def ready(self) -> None:
         """See ``Producer``: all partitions have room."""
-        await _all(part.ready() for part in self._parts)
+        await together(Producer.ready, self._parts)
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
-        """Raises: InvalidRequest."""
-        raise one_partition(self._channel, len(self._parts), "a transaction")
+        """See ``Producer``."""
+        self._need_one("a transaction")
+        return super().transaction(keep_alive_s=keep_alive_s)
 
-    def _part_for(self, message: Message) -> Producer:
+    def _need_one(self, what: str) -> None:
+        """Let a program that opened the channel with one partition continue there, or refuse.
+
+        All later messages then go to partition 0 too, so that each key stays in order.
+        """
+        if self._info.partitions > 1:
+            self._layout.require_one(what)
+        self._keeps_to_first, self._route = True, None
+
+    def _part_for(self, item: Item) -> Producer:
+        message = as_message(item)
         if message.key is not None:
             return self._parts[partition_of(message.key, len(self._parts))]
         if self._sent_bytes >= STICK_BYTES:
             self._at, self._sent_bytes = (self._at + 1) % len(self._parts), 0
         self._sent_bytes += message.size_bytes
         return self._parts[self._at]
-
-
-class Merge(Generic[Item]):
-    """What several sources give, each in its order. For one task.
-
-    Dropping it releases everything, as ``close`` does at once.
-    """
-
-    def __init__(self, runtime: Runtime, sources: Sequence[AsyncIterator[Item]]) -> None:
-        self._runtime = runtime
-        self._sources = sources
-        self._queue: asyncio.Queue[tuple[int, Item | Exception | None]] = asyncio.Queue(
-            AHEAD * len(sources)
-        )
-        self._tasks: list[asyncio.Task[None]] = []
-        self._left = len(sources)
-        self._is_closed = False
-        self._drop: weakref.finalize[..., Merge[Item]] | None = None
-
-    async def next(self) -> tuple[int, Item] | None:
-        """Number of a source, and what it gives; None: all have ended. Raises: what one of them raises."""
-        if self._is_closed:
-            raise Closed("this consumer is closed: open a new one")
-        if not self._tasks:
-            self._start()
-        while self._left:
-            number, item = await self._queue.get()
-            if isinstance(item, Exception):
-                raise item
-            if item is not None:
-                return number, item
-            self._left -= 1
-        return None
-
-    def close(self) -> None:
-        """Idempotent."""
-        self._is_closed = True
-        if self._drop is not None:
-            self._drop.detach()
-        _cancel(self._tasks)
-
-    def _start(self) -> None:
-        for number, source in enumerate(self._sources):
-            work = _pass_on(self._queue, number, source)
-            self._tasks.append(self._runtime.spawn(work, f"read partition {number}"))
-        self._drop = weakref.finalize(
-            self, post, asyncio.get_running_loop(), _cancel, list(self._tasks)
-        )
-        self._drop.atexit = False
-
-
-async def _pass_on(
-    queue: asyncio.Queue[tuple[int, Item | Exception | None]],
-    number: int,
-    source: AsyncIterator[Item],
-) -> None:
-    try:
-        async for item in source:
-            await queue.put((number, item))
-    except Exception as error:  # noqa: BLE001  # whatever it is, it is for the one who reads
-        await queue.put((number, error))
-    else:
-        await queue.put((number, None))
-
-
-def _cancel(tasks: Iterable[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-
-
-class PartitionedBatches(BatchConsumption):
-    """All partitions in lists, each of one partition."""
-
-    def __init__(self, runtime: Runtime, parts: Sequence[BatchConsumption]) -> None:
-        self._parts = parts
-        self._merge: Merge[list[Message]] = Merge(runtime, parts)
-
-    async def __anext__(self) -> list[Message]:
-        found = await self._merge.next()
-        if found is None:
-            raise StopAsyncIteration
-        number, messages = found
-        tell_partition(messages, number)
-        return messages
-
-    async def aclose(self) -> None:
-        """See ``BatchConsumption``."""
-        self._merge.close()
-        for part in self._parts:
-            await part.aclose()
-
-
-class PartitionedConsumption(Consumption[Message]):
-    """All partitions, one message after the other."""
-
-    def __init__(self, batches: PartitionedBatches) -> None:
-        self._batches = batches
-        self._messages: Iterator[Message] = iter(())
-
-    async def __anext__(self) -> Message:
-        while (message := next(self._messages, None)) is None:
-            self._messages = iter(await anext(self._batches))
-        return message
-
-    async def aclose(self) -> None:
-        """See ``Consumption``."""
-        self._messages = iter(())
-        await self._batches.aclose()
-
-
-class PartitionedSubscription(Subscription):
-    """One cursor in each partition, all of the same name."""
-
-    def __init__(self, env: Environment, channel: str, parts: Sequence[Subscription]) -> None:
-        self.name = parts[0].name
-        self._channel = channel
-        self._parts = parts
-        self._merge: Merge[Message] = Merge(env.runtime, parts)
-
-    def __repr__(self) -> str:
-        return f"<Subscription {self.name!r} of channel {self._channel!r}, {len(self._parts)} partitions>"
-
-    async def open(self) -> Self:
-        """See ``Subscription``."""
-        try:
-            await asyncio.gather(*(part.open() for part in self._parts))
-        except BaseException:
-            await asyncio.gather(*(part.close() for part in self._parts), return_exceptions=True)
-            raise
-        return self
-
-    async def close(self) -> None:
-        """See ``Subscription``."""
-        self._merge.close()
-        await _all(part.close() for part in self._parts)
-
-    async def __anext__(self) -> Message:
-        found = await self._merge.next()
-        if found is None:
-            raise StopAsyncIteration
-        number, message = found
-        tell_partition((message,), number)
-        return message
-
-    async def ack(self, message: Message | Position) -> None:
-        """See ``Subscription``; give the message."""
-        await self._part_of(message).ack(message)
-
-    async def ack_through(self, message: Message | Position) -> None:
-        """This message is done with, and all before it in its partition."""
-        await self._part_of(message).ack_through(message)
-
-    @property
-    def position(self) -> Position:
-        """Raises: InvalidRequest."""
-        raise one_partition(self._channel, len(self._parts), "a position")
-
-    @property
-    def lag(self) -> int:
-        """Of all partitions together."""
-        return sum(part.lag for part in self._parts)
-
-    async def wait_until(self, position: Position) -> None:
-        """Raises: InvalidRequest."""
-        raise one_partition(self._channel, len(self._parts), "a position")
-
-    def _part_of(self, message: Message | Position) -> Subscription:
-        if isinstance(message, Position):
-            raise one_partition(self._channel, len(self._parts), "a position")
-        return self._parts[message.partition]
-
-
-async def _all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Do all of it. Raises: the first failure, when all have ended."""
-    for outcome in await asyncio.gather(*work, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome

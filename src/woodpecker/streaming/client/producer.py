@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
@@ -64,12 +64,14 @@ class Producer:
             )
         if name is not None:
             as_bytes(name, "a producer's name")
-        self.name = name
+        self.name = self._session_name = name
         self._env = env
         self._lane = lane
         self._info = info
         self._session: ProducerSession | None = None
         self._is_closed = False
+        # With several partitions, this returns the producer for a message's partition.
+        self._route: Callable[[Item], Producer] | None = None
 
     def __repr__(self) -> str:
         name = "" if self.name is None else f" {self.name!r}"
@@ -101,7 +103,7 @@ class Producer:
         if self._session is not None:
             self.session.check()
             return self
-        session = self._lane.open(self._info.name, self._info.vcid, self.name)
+        session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session = session
         self._env.senders.add(session)
         try:
@@ -188,6 +190,8 @@ class Producer:
             Closed: The producer is not open.
         """
         message = self.message(payload, key, properties, type)
+        if self._route is not None and (other := self._route(message)) is not self:
+            return await other.send(message, ephemeral=ephemeral)
         session = self.session
         if self._is_large(message) and not ephemeral:
             message = as_message(message)
@@ -244,6 +248,8 @@ class Producer:
                 message.
         """
         message = self.message(payload, key, properties, type)
+        if self._route is not None and (other := self._route(message)) is not self:
+            return other.submit(message)
         session = self.session
         session.check()
         if isinstance(message, bytes) and (joined := session.join(message)) is not None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.lanes import Lanes
+from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.locating import locate
 from woodpecker.streaming.client.policy import compaction_of
 from woodpecker.streaming.client.queue_state import QueueState, state_of, total_of
@@ -22,10 +22,10 @@ from woodpecker.streaming.requests import QueueReport
 class QueueAdmin:
     """The methods of ``Channel`` that administer shared subscriptions."""
 
-    def __init__(self, env: Environment, lanes: Lanes, partitions: Sequence[ChannelInfo]) -> None:
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
         self._env = env
         self._lanes = lanes
-        self._infos = partitions
+        self._layout = layout
 
     async def describe_queue(self, cursor: str) -> QueueState:
         """Return the settings and counts of a shared subscription, summed over the partitions.
@@ -56,7 +56,14 @@ class QueueAdmin:
             ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters
         )
         request = options.request(cursor, None, None)
-        await open_all(self._env, [info for info, _ in await self._reports(cursor)], request)
+        known = [info for info, _ in await self._reports(cursor)]
+        await open_all(self._env, known, request)
+        if self._layout.is_whole:
+            # Partitions that are being added may have inherited the previous settings [C152].
+            await self._layout.settle(cursor, waits=True)
+            vcids = {info.vcid for info in known}
+            added = [info for info, _ in await self._reports(cursor) if info.vcid not in vcids]
+            await open_all(self._env, added, request)
         return await self.describe_queue(cursor)
 
     async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
@@ -75,8 +82,8 @@ class QueueAdmin:
                 would return is compacted, or this handle does not cover all partitions.
             Fenced: Another redrive of this subscription has started.
         """
-        first = self._infos[0]
-        if first.topic or first.partitions > len(self._infos):
+        first = self._layout.first
+        if not self._layout.is_whole and (first.topic or first.partitions > 1):
             raise InvalidRequest(
                 f"dead letters go back to a whole channel: open {first.topic or first.name!r}"
             )
@@ -101,14 +108,15 @@ class QueueAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
 
     async def _reports(self, name: str) -> list[tuple[ChannelInfo, QueueReport]]:
-        """Return the partitions that have the queue. New ones lack it until a worker connects."""
+        """Return the partitions that have the queue."""
         if not isinstance(name, str) or not name:
             raise InvalidRequest(f"a subscription name must be a non-empty str, not {name!r}")
-        lists = await asyncio.gather(*(self._admin_of(info).queues(name) for info in self._infos))
-        found = [(info, one) for info, ones in zip(self._infos, lists, strict=True) for one in ones]
+        infos = await self._layout.current()
+        lists = await asyncio.gather(*(self._admin_of(info).queues(name) for info in infos))
+        found = [(info, one) for info, ones in zip(infos, lists, strict=True) for one in ones]
         if found:
             return found
-        first = self._infos[0]
+        first = self._layout.first
         if any(state.cursor == name for state in await self._admin_of(first).states()):
             raise InvalidRequest(
                 f"subscription {name!r} is not shared, so it has no workers, settings or dead letters"

@@ -49,6 +49,7 @@ class Routing:
         is_closed: the client is; nothing is asked any more.
         trouble: what keeps one who asks, or looks for an owner, from an answer; "": nothing now.
         is_anybody_there: whether an address has ever answered; None: they are still being tried for the first time.
+        on_growth: is called with the vcids of channels that have grown, or None if any may have.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Routing:
         self.is_closed = False
         self.trouble = ""
         self.is_anybody_there: bool | None = None
+        self.on_growth: Callable[[Sequence[int] | None], None] = lambda _vcids: None
         self._runtime = runtime
         self._dialer = dialer
         self.given = tuple(addresses)
@@ -175,6 +177,8 @@ class Routing:
             await stream.send(Report(resend_map=True))
         elif after is not self.map:
             self.map = after
+            if change.since is None or change.grown:
+                self.on_growth(None if change.since is None else change.grown)
             for on_map in list(self._watchers.values()):
                 on_map()
 

@@ -21,6 +21,7 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.prefetch import Prefetcher, by_worker
 from woodpecker.streaming.client.shared_opening import (
     PREFETCH_MAX,
@@ -36,7 +37,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.work_frames import OpenShared
 
 UPKEEP_MS = 5_000.0
-# Each search for new partitions reads the store, where requests may cost money.
+# Coordinators of earlier versions announce no growth, and read the store for each search.
 UPKEEPS_PER_SEARCH = 6
 LEAVE_S = 5.0  # how long ``close`` waits for a leader when no acknowledgement depends on it
 
@@ -76,12 +77,14 @@ class SharedSubscription:
         partitions: Sequence[ChannelInfo],
         request: OpenShared,
         prefetch: int | None,
+        layout: Layout | None = None,
     ) -> None:
         """Internal: use ``Channel.subscribe`` instead."""
         self.name = request.name
         self._env = env
         self._lane_of = lane_of
-        self._partitions = list(partitions)
+        self._layout = layout or Layout(env, partitions, is_whole=len(partitions) > 1)
+        self._adding = asyncio.Lock()
         self._request = request
         self._buffer = Prefetcher(env.runtime, prefetch)
         self._ready = self._buffer.ready
@@ -93,9 +96,7 @@ class SharedSubscription:
 
     def __repr__(self) -> str:
         state = "open" if self._is_open else "not open"
-        return (
-            f"<SharedSubscription {self.name!r} of channel {self._partitions[0].name!r}, {state}>"
-        )
+        return f"<SharedSubscription {self.name!r} of channel {self._layout.first.name!r}, {state}>"
 
     # --- opening and closing ---
 
@@ -115,18 +116,20 @@ class SharedSubscription:
             if self._buffer.error is not None:
                 raise self._buffer.error
             if not self._is_open:
-                state = await open_everywhere(self._env, self._partitions, self._request)
+                state, partitions = await open_everywhere(self._env, self._layout, self._request)
                 self._buffer.ack_wait_ms = state.ack_wait_ms
                 self._buffer.max_deliveries = state.max_deliveries
-                await self._join()
+                await self._join(partitions)
                 self._is_open = True
                 self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")
                 self._tasks.spawn(self._keep_up(), f"upkeep of {self.name}")
+                self._layout.followers[self] = None
+                self.on_growth()
         return self
 
-    async def _join(self) -> None:
+    async def _join(self, partitions: Sequence[ChannelInfo]) -> None:
         try:
-            for info in self._partitions:
+            for info in partitions:
                 self._add_worker(info)
             async with asyncio.timeout(self._env.timeout_ms / 1000):
                 for worker in self._buffer.workers:
@@ -338,8 +341,6 @@ class SharedSubscription:
     # --- upkeep ---
 
     async def _keep_up(self) -> None:
-        first = self._partitions[0]
-        is_whole = not first.topic and first.partitions == len(self._partitions)
         has_warned, turns = False, 0
         while self._buffer.error is None:
             await self._env.runtime.sleep_ms(UPKEEP_MS)
@@ -355,17 +356,28 @@ class SharedSubscription:
                     self.name, expired, self._buffer.ack_wait_ms / 1000,
                 )  # fmt: skip
             turns += 1
-            if is_whole and turns % UPKEEPS_PER_SEARCH == 0:
-                await self._add_partitions()
+            await self._add_partitions(searches=turns % UPKEEPS_PER_SEARCH == 0)
 
-    async def _add_partitions(self) -> None:
+    def on_growth(self) -> None:
+        """Internal: start to work in the partitions that were added."""
+        if self._is_open and len(self._lanes) < len(self._layout.partitions):
+            self._tasks.spawn(
+                self._add_partitions(searches=False), f"new partitions of {self.name}"
+            )
+
+    async def _add_partitions(self, *, searches: bool) -> None:
+        layout = self._layout
         try:
-            for info in await open_added(self._env, self._partitions, self.name):
-                self._add_worker(info)
-                self._partitions.append(info)
-                self._buffer.grant()
+            if searches:
+                await layout.current()
+            async with self._adding:
+                if added := layout.partitions[len(self._lanes) :]:
+                    await open_added(self._env, layout.first, added, self.name)
+                    for info in added:
+                        self._add_worker(info)
+                    self._buffer.grant()
         except (Unavailable, OutcomeUnknown, NotFound, Closed) as error:
-            # The next search tries again, and the workers report a deletion themselves.
+            # The next upkeep tries again, and the workers report a deletion themselves.
             _log.debug("subscription %r did not look for new partitions: %s", self.name, error)
         except WoodpeckerError as error:
             _log.warning("subscription %r cannot read a new partition: %s", self.name, error)

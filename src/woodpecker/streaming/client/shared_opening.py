@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import ceil
 from typing import Literal
@@ -12,11 +13,11 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS, NEEDS_UPGRADE
-from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import CreateChannel, Locate
+from woodpecker.streaming.requests import CreateChannel
 from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState
 
 PREFETCH_MAX = 100_000
@@ -87,23 +88,27 @@ def as_ms(name: str, seconds: object, least_ms: int, most_ms: int) -> int:
 
 
 async def open_everywhere(
-    env: Environment, partitions: Sequence[ChannelInfo], request: OpenShared
-) -> SharedState:
-    """Create or configure the subscription in all partitions, and return its settings.
+    env: Environment, layout: Layout, request: OpenShared
+) -> tuple[SharedState, Sequence[ChannelInfo]]:
+    """Create or configure the subscription, and return its settings and its partitions.
 
     The first partition gets it last. So if that one has it, a partition that lacks it was added
-    later, and must be read from its beginning whatever ``start`` says.
+    later, and must be read from its beginning whatever ``start`` says [C150].
     """
-    first, *others = partitions
-    if others:
-        try:
+    first, *others = await layout.catch_up()
+    layout.check_places(request.start or _EARLIEST)
+    state, done = None, 1
+    if others or layout.is_first_alone:
+        with suppress(NotFound):
             state = await _open_with_target(env, first, replace(request, start=None))
-        except NotFound:
-            await open_all(env, others, request)
-        else:
-            await _inherit(env, others, request, state)
-            return state
-    return await _open_with_target(env, first, request)
+    if state is None:
+        if layout.is_first_alone:
+            await layout.confine(request.name)
+        await open_all(env, others, request)
+        state, done = await _open_with_target(env, first, request), 1 + len(others)
+    partitions = await layout.settle(request.name, waits=False) if layout.is_whole else [first]
+    await _inherit(env, partitions[done:], request, state)
+    return state, partitions
 
 
 async def _inherit(
@@ -125,25 +130,14 @@ async def _inherit(
 
 
 async def open_added(
-    env: Environment, partitions: Sequence[ChannelInfo], name: str
-) -> list[ChannelInfo]:
-    """Create the subscription in partitions that were added behind these, and return them."""
-    first = partitions[0]
-    what = f"look for new partitions of channel {first.name!r}"
-    located = (await ask_coordinator(env, Locate(names=[first.name]), what)).channels
-    count = next((one.partitions for one in located if one.vcid == first.vcid), 0)
-    names = [partition_name(first.name, number) for number in range(len(partitions), count)]
-    if not names:
-        return []
-    found = {
-        one.name: one for one in (await ask_coordinator(env, Locate(names=names), what)).channels
-    }
-    if len(found) < len(names):
-        return []
-    added = [found[one] for one in names]
-    state = await _open(env, first, OpenShared(pchannel="", vcid=0, name=name))
-    await open_all(env, added, _inheriting(name, state))
-    return added
+    env: Environment, first: ChannelInfo, added: Sequence[ChannelInfo], name: str
+) -> None:
+    """Make sure that added partitions have the subscription, which older coordinators do not."""
+    request = OpenShared(pchannel="", vcid=0, name=name)
+    try:
+        await open_all(env, added, request)
+    except NotFound:
+        await _inherit(env, added, request, await _open(env, first, request))
 
 
 def _inheriting(name: str, state: SharedState) -> OpenShared:

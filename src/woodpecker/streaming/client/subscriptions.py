@@ -1,46 +1,34 @@
-"""Subscriptions: consuming under a durable cursor, which only its newest holder moves.
-
-``core/acks.py`` says how far it is. Acknowledgements go to the cursor's record together: after a second, a
-thousand of them, or at the end.
-"""
+"""An ordinary subscription, which has a cursor of the same name in each partition."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Self
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import (
     Closed,
-    Fenced,
     InvalidRequest,
+    NotFound,
     OutcomeUnknown,
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.consume_stream import ConsumeLane
-from woodpecker.streaming.client.consumer import Asked
-from woodpecker.streaming.client.deliveries import Deliveries
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
-from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.places import start_at
-from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.acks import Acks
-from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, Where
+from woodpecker.streaming.client.layout import RETRY_MS, Layout
+from woodpecker.streaming.client.messages import Message, tell_partition
+from woodpecker.streaming.client.partition_subscription import EARLIEST, PartitionSubscription
+from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.core.values import Position, Start, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import CommitCursor, CursorState, OpenCursor
-
-COMMIT_MS = 1_000.0
-COMMIT_COUNT = 1_000
-IDLE_COMMIT_MS = (
-    30_000.0  # of a place that moved by itself: it only frees what is kept for the cursor
-)
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -67,29 +55,30 @@ class Subscription:
         cursor: str,
         start: Start,
         where: Where | None,
+        *,
+        layout: Layout | None = None,
+        lane_of: Callable[[str], ConsumeLane] | None = None,
     ) -> None:
+        """Internal: use ``Channel.subscribe`` instead."""
         self.name = check_name(cursor, "cursor")
         self._env = env
-        self._lane = lane
-        self._info = info
+        self._lane_of = lane_of or (lambda _pchannel: lane)
+        self._layout = layout or Layout(env, [info], is_whole=False)
         self._start = start
         self._where = where
-        self._state: CursorState | None = None
-        self._acks: Acks | None = None
-        self._deliveries: Deliveries | None = None
+        self._turns = Turns()
+        self._parts: list[PartitionSubscription] = []
+        self._add_parts()
+        self._open_count = 0  # the parts up to this one are open
         self._messages: Iterator[Message] = iter(())
-        self._committed: Position | None = None
-        self._count = 0  # acknowledgements that are not in the record
-        self._wakeup = Wakeup()  # of the committer
-        self._room = Wakeup()  # of an iteration that waits for acknowledgements
-        self._waiting: list[tuple[Position, asyncio.Future[None]]] = []
-        self._committer: asyncio.Task[None] | None = None
+        self._source = self._parts[0]  # where those messages are from
+        self._tasks = TaskSet(env.runtime)
+        self._opening = asyncio.Lock()
         self._error: WoodpeckerError | None = None
 
     def __repr__(self) -> str:
-        done = self._committed
-        state = "not open" if done is None else f"acknowledged below {done.seq}.{done.index}"
-        return f"<Subscription {self.name!r} of channel {self._info.name!r}, {state}>"
+        state = f"{len(self._parts)} partitions" if self._parts[1:] else self._parts[0]
+        return f"<Subscription {self.name!r} of channel {self._layout.first.name!r}, {state}>"
 
     # --- opening and closing ---
 
@@ -103,42 +92,89 @@ class Subscription:
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
-        if self._state is not None:
-            return self
-        token = self._env.runtime.token()
-        request = OpenCursor(
-            pchannel=self._info.pchannel,
-            vcid=self._info.vcid,
-            cursor=self.name,
-            start=self._start,
-            holder=self._env.name or token,
-            nonce=token,
-            where=self._where or ANYTHING,
-        )
-        state = await ask_owner(
-            self._env, self._info.pchannel, request, f"subscription {self.name!r}", changes=True
-        )
-        if self._where is not None and self._where != state.where:
-            raise InvalidRequest(
-                f"subscription {self.name!r} has another filter, {state.where}: "
-                "give the same one, none, or another name"
-            )
-        self._state = state
-        self._committed = state.done
-        self._acks = Acks(
-            done=state.done, ranges=state.ranges, most=self._env.settings.cursor_ranges
-        )
-        asked = Asked(
-            vcid=self._info.vcid,
-            start=start_at(state.done),
-            stop=NO_STOP,
-            where=state.where,
-            ticks=False,
-        )
-        self._deliveries = Deliveries(self._lane, asked, None)
-        self._deliveries.consumer.on_change = self._changed
-        self._committer = self._env.runtime.spawn(self._commit_always(), "commit a cursor")
+        async with self._opening:
+            if self._open_count:
+                return self
+            try:
+                await self._open_known()
+                if self._layout.is_whole:
+                    await self._layout.settle(self.name, waits=False)
+                    await self._open_added()
+            except BaseException:
+                # Nothing has been delivered, so the caller may try again with new parts.
+                with suppress(WoodpeckerError):
+                    await together(PartitionSubscription.close, self._parts)
+                self._open_count = 0
+                self._turns.ready.clear()
+                self._parts = [part.renewed() for part in self._parts]
+                self._source = self._parts[0]
+                raise
+            self._layout.followers[self] = None
         return self
+
+    async def _open_known(self) -> None:
+        layout = self._layout
+        await layout.catch_up()
+        layout.check_places(self._start)
+        self._add_parts()
+        first, *others = self._parts
+        stored = None
+        if others or layout.is_first_alone:
+            with suppress(NotFound):
+                stored = await first.look()
+        if stored is not None:
+            await first.open(self._start, self._where)
+            await self._inherit(others, stored.where)
+        else:
+            if layout.is_first_alone:
+                await layout.confine(self.name)
+            # Partition 0 comes last, so that it proves that the others have the subscription [C150].
+            await together(lambda part: part.open(self._start, self._where), others)
+            await first.open(self._start, self._where)
+        self._open_count = len(self._parts)
+
+    async def _open_added(self) -> None:
+        while self._open_count < len(self._layout.partitions):
+            # A consumer that was replaced must not take the new partitions from its successor.
+            stored = await self._parts[0].confirm()
+            self._add_parts()
+            await self._inherit(self._parts[self._open_count :], stored.where)
+            self._open_count = len(self._parts)
+
+    async def _inherit(self, parts: Sequence[PartitionSubscription], where: Where) -> None:
+        """Open further partitions of an existing subscription, to which ``start`` never applies."""
+
+        async def open_one(part: PartitionSubscription) -> None:
+            try:
+                await part.open(EARLIEST, where)
+            except InvalidRequest:
+                # Earlier versions could leave an added partition without the filter.
+                await part.open(EARLIEST, self._where)
+
+        await together(open_one, parts)
+
+    def _add_parts(self) -> None:
+        for info in self._layout.partitions[len(self._parts) :]:
+            lane = self._lane_of(info.pchannel)
+            wake = partial(self._turns.wake, len(self._parts))
+            self._parts.append(PartitionSubscription(self._env, lane, info, self.name, wake))
+
+    def on_growth(self) -> None:
+        """Internal: start to read the partitions that were added."""
+        self._tasks.spawn(self._follow(), f"new partitions of {self.name}")
+
+    async def _follow(self) -> None:
+        async with self._opening:
+            while self._error is None:
+                try:
+                    await self._open_added()
+                    return
+                except (Unavailable, OutcomeUnknown) as error:
+                    _log.warning("a new partition cannot be read yet: %s; trying again", error)
+                    await self._env.runtime.sleep_ms(RETRY_MS)
+                except WoodpeckerError as error:
+                    self._error = error
+                    self._turns.wakeup.wake()
 
     async def close(self) -> None:
         """Store the acknowledgements and close the subscription. A second call has no effect.
@@ -147,18 +183,9 @@ class Subscription:
             Fenced: Another consumer has taken over, so the acknowledgements were not stored.
             Unavailable: No leader answered in time.
         """
-        if self._state is None or self._deliveries is None:
-            return
-        committer, self._committer = self._committer, None
-        if committer is None:
-            return
-        await cancel_and_wait(committer)
-        try:
-            if self._error is None:
-                await self._commit()
-        finally:
-            self._over(Closed(f"subscription {self.name!r} is closed: open a new one"))
-            self._deliveries.close()
+        self._layout.followers.pop(self, None)
+        await cancel_and_wait(*self._tasks)
+        await together(PartitionSubscription.close, self._parts)
 
     async def __aenter__(self) -> Self:
         return await self.open()
@@ -181,51 +208,26 @@ class Subscription:
         return self
 
     async def __anext__(self) -> Message:
-        acks, deliveries = self._opened
-        self._check()
+        self._source.check()
+        ready = self._turns.ready
         while (message := next(self._messages, None)) is None:
-            self._check()
-            if acks.is_full:
-                await self._wait_for_acks(acks)
+            if self._error is not None:
+                raise self._error
+            if not self._open_count:
+                raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+            if not ready:
+                await self._turns.wait()
                 continue
-            delivery = await deliveries.next()
-            if delivery is None:
-                raise StopAsyncIteration
-            self._messages = iter(self._take(acks, delivery.messages, delivery.place))
+            number = next(iter(ready))
+            self._source = self._parts[number]
+            if messages := self._source.poll():
+                ready.move_to_end(number)
+                if number:
+                    tell_partition(messages, number)
+                self._messages = iter(messages)
+            else:
+                del ready[number]
         return message
-
-    def _take(self, acks: Acks, messages: list[Message], place: Position) -> list[Message]:
-        """All of a delivery count as handed out at once, so no Progress behind them passes one."""
-        fresh = []
-        for message in messages:
-            if message.is_ephemeral:
-                fresh.append(message)
-                continue
-            position = message.position
-            if not acks.is_known(position):
-                fresh.append(message)
-            acks.delivered(position)
-        acks.progress(place)
-        self._moved(acks)
-        return fresh
-
-    async def _wait_for_acks(self, acks: Acks) -> None:
-        _log.warning(
-            "subscription %r waits: %d messages are not acknowledged, with too many gaps between; "
-            "acknowledge the oldest ones (from %s on)",
-            self.name, acks.outstanding, acks.done,
-        )  # fmt: skip
-        await self._room.wait()
-
-    def _changed(self) -> None:
-        """Something came for the consumer: a place without messages counts even if nobody iterates."""
-        acks, deliveries = self._opened
-        consumer = deliveries.consumer
-        place = consumer.take_place()
-        if place is not None:
-            acks.progress(place)
-            self._moved(acks)
-        consumer.wakeup.wake()
 
     # --- acknowledging ---
 
@@ -242,38 +244,16 @@ class Subscription:
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
-        self._acknowledge(message, is_through=False)
+        part = self._source if len(self._parts) == 1 else self._part_of(message)
+        part.acknowledge(message, is_through=False)
 
     async def ack_through(self, message: Message | Position) -> None:
         """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
-        self._acknowledge(message, is_through=True)
+        part = self._source if len(self._parts) == 1 else self._part_of(message)
+        part.acknowledge(message, is_through=True)
 
-    def _acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
-        acks, _ = self._opened
-        self._check()
-        if isinstance(message, Message) and message.is_ephemeral:
-            return
-        position = message if isinstance(message, Position) else message.position
-        try:
-            if is_through:
-                acks.ack_through(position)
-            else:
-                acks.ack(position)
-        except KeyError:
-            text = f"{position} was not delivered by subscription {self.name!r} since it was opened"
-            raise InvalidRequest(text) from None
-        self._count += 1
-        if self._count in (1, COMMIT_COUNT):
-            self._wakeup.wake()
-        self._moved(acks)
-
-    def _moved(self, acks: Acks) -> None:
-        if not acks.is_full:
-            self._room.wake()
-        done = acks.done
-        for place, future in self._waiting:
-            if place < done and not future.done():
-                future.set_result(None)
+    def _part_of(self, message: Message | Position) -> PartitionSubscription:
+        return self._only if isinstance(message, Position) else self._parts[message.partition]
 
     # --- looking ---
 
@@ -284,7 +264,7 @@ class Subscription:
         Raises:
             InvalidRequest: The subscription covers several partitions.
         """
-        return self._opened[0].done
+        return self._only.position
 
     @property
     def lag(self) -> int:
@@ -292,10 +272,7 @@ class Subscription:
 
         This includes the entries of other channels in the same log, which ``Channel.lag`` omits.
         """
-        acks, deliveries = self._opened
-        tail, done = deliveries.consumer.tail, acks.done
-        is_behind_one = done.index > 0 and not acks.outstanding  # that one is done with, too
-        return 0 if tail is None else max(0, tail.seq - done.seq - is_behind_one)
+        return sum(part.lag for part in self._parts[: self._open_count or 1])
 
     async def wait_until(self, position: Position) -> None:
         """Wait until this consumer has acknowledged everything up to and including ``position``.
@@ -308,78 +285,9 @@ class Subscription:
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
-        acks, _ = self._opened
-        self._check()
-        if position < acks.done:
-            return
-        self._lane.ask_progress()
-        entry = (position, asyncio.get_running_loop().create_future())
-        self._waiting.append(entry)
-        try:
-            await entry[1]
-        finally:
-            self._waiting.remove(entry)
-
-    # --- the record ---
-
-    async def _commit_always(self) -> None:
-        while True:
-            if not self._count:
-                await self._wakeup.wait(IDLE_COMMIT_MS)
-            if 0 < self._count < COMMIT_COUNT:
-                await self._wakeup.wait(COMMIT_MS)
-            try:
-                await self._commit()
-            except Fenced as error:
-                self._over(error)
-                return
-            except (Unavailable, OutcomeUnknown) as error:
-                _log.warning(
-                    "the position of subscription %r could not be stored: %s; trying again",
-                    self.name,
-                    error,
-                )
-                self._count = max(1, self._count)
-            except WoodpeckerError as error:
-                self._over(error)
-                return
-
-    async def _commit(self) -> None:
-        acks, _ = self._opened
-        if not self._count and acks.done == self._committed:
-            return
-        assert self._state is not None
-        counted, done = self._count, acks.done
-        request = CommitCursor(
-            pchannel=self._info.pchannel,
-            vcid=self._info.vcid,
-            cursor=self.name,
-            generation=self._state.generation,
-            done=done,
-            ranges=acks.ranges,
-        )
-        what = f"subscription {self.name!r}"
-        await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
-        self._count -= counted
-        self._committed = done
-
-    def _over(self, error: WoodpeckerError) -> None:
-        """Nothing more is delivered or stored."""
-        if self._error is None:
-            self._error = error
-        if self._deliveries is not None:
-            self._deliveries.consumer.end(error)
-        self._room.wake()
-        for _, future in self._waiting:
-            if not future.done():
-                future.set_exception(error)
-
-    def _check(self) -> None:
-        if self._error is not None:
-            raise self._error
+        await self._only.wait_until(position)
 
     @property
-    def _opened(self) -> tuple[Acks, Deliveries]:
-        if self._acks is None or self._deliveries is None:
-            raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
-        return self._acks, self._deliveries
+    def _only(self) -> PartitionSubscription:
+        self._layout.require_one("a position")
+        return self._parts[0]

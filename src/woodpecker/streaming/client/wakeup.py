@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
+
+from woodpecker.errors import InvalidRequest
 
 
 class Wakeup:
@@ -31,3 +34,32 @@ class Wakeup:
             except TimeoutError:
                 return
         self._event.clear()
+
+
+class Turns:
+    """Lets one task serve several sources in turn, and sleep while none has anything.
+
+    Attributes:
+        ready: the numbers of the sources that may have something, in the order of their turns.
+    """
+
+    def __init__(self) -> None:
+        self.ready: OrderedDict[int, None] = OrderedDict()
+        self.wakeup = Wakeup()
+        self.is_waiting = False
+
+    def wake(self, number: int) -> None:
+        """Give a source a turn."""
+        self.ready[number] = None
+        if self.is_waiting:
+            self.wakeup.wake()
+
+    async def wait(self) -> None:
+        """Wait until a source is ready. Raises: InvalidRequest: another task waits already."""
+        if self.is_waiting:
+            raise InvalidRequest("another task is waiting in this consumer: give each its own")
+        self.is_waiting = True
+        try:
+            await self.wakeup.wait()
+        finally:
+            self.is_waiting = False

@@ -393,7 +393,7 @@ class Node:
         match request:
             case requests.Locate():
                 return requests.Channels(channels=[info] if "orders" in request.names else [])
-            case requests.CreateChannel():
+            case requests.CreateChannel() | requests.ScopeSubscription():
                 return info
             case requests.GetReadPoint():
                 return requests.ReadPoint(position=service.tail)

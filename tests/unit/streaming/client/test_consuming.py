@@ -212,7 +212,7 @@ async def test_a_slow_reader_holds_no_more_than_its_credit() -> None:
 
 
 def _held(reading: Any) -> int:
-    consumer = reading._deliveries.consumer
+    consumer = reading._deliveries._parts[0].consumer
     held: int = consumer._held_bytes
     assert held >= sum(len(m.payload) for d in consumer._queue for m in d.messages)
     return held

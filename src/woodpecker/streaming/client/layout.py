@@ -1,0 +1,225 @@
+"""Keeps a handle's list of partitions current while its channel grows.
+
+The coordinator announces a growth with the map that every client follows, and answers questions
+about partitions from memory. Nothing here polls or reads the store.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Protocol
+from weakref import WeakKeyDictionary
+
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.client.calls import ask_coordinator, ask_if_reachable
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.locating import partitions_of
+from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop
+from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import Locate, ScopeSubscription
+
+REFRESHES_AT_ONCE = 64
+# After a reconnection, only so many idle handles are checked before their next call.
+EAGER_HANDLES = 1_000
+RETRY_MS = 1_000.0
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Follower(Protocol):
+    """A running reader or producer."""
+
+    def on_growth(self) -> None:
+        """Internal: start to use the partitions that the layout has gained."""
+
+
+class Layout:
+    """The partitions that one handle covers. Only those of a whole channel ever change.
+
+    Attributes:
+        followers: they are told of a growth, and drop out when they are garbage collected.
+    """
+
+    def __init__(
+        self, env: Environment, partitions: Sequence[ChannelInfo], *, is_whole: bool
+    ) -> None:
+        self.partitions = tuple(partitions)
+        self.first = partitions[0]
+        self.is_whole = is_whole
+        self.followers: WeakKeyDictionary[Follower, None] = WeakKeyDictionary()
+        self._env = env
+        self._doubts = self._resolved = 0
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a growth was announced, or may have been missed, since the last look."""
+        return self._resolved < self._doubts
+
+    def doubt(self) -> None:
+        """Note that the channel may have grown."""
+        self._doubts += 1
+
+    def extend(self, partitions: Sequence[ChannelInfo]) -> None:
+        """Take over a newer list of the channel's partitions."""
+        if len(partitions) > len(self.partitions):
+            self.partitions = tuple(partitions)
+            for follower in list(self.followers):
+                follower.on_growth()
+
+    async def current(self) -> Sequence[ChannelInfo]:
+        """Return the partitions that exist now.
+
+        No channel grows without a coordinator, so this waits for one only if the layout is stale.
+
+        Raises: Unavailable, NotFound, Closed.
+        """
+        await self._refresh(waits=self.is_stale)
+        return self.partitions
+
+    async def catch_up(self) -> Sequence[ChannelInfo]:
+        """Return the partitions for a follower to start with. It learns of any others later."""
+        if self.is_stale:
+            await self._refresh(waits=False)
+        return self.partitions
+
+    async def settle(self, subscription: str, *, waits: bool) -> Sequence[ChannelInfo]:
+        """Return the partitions that will not inherit what was just done in partition 0 [C152].
+
+        The subscription then no longer counts as one of partition 0 alone.
+
+        Args:
+            waits: whether to wait for a coordinator. A creation need not, because the next
+                coordinator completes it.
+        """
+        found = await self._scope(subscription, is_single=False, waits=waits)
+        if found is not None and self.is_whole:
+            await self._grow_to(found)
+        return self.partitions
+
+    @property
+    def is_first_alone(self) -> bool:
+        """Whether the handle is for partition 0, and not for its whole channel."""
+        return not (self.is_whole or self.first.topic)
+
+    async def confine(self, subscription: str) -> None:
+        """Keep a subscription that is about to be created in partition 0 from spreading [C150]."""
+        await self._scope(subscription, is_single=True, waits=False)
+
+    def check_places(self, start: Start, stop: Stop = NO_STOP) -> None:
+        """Raise InvalidRequest for a position, unless there is only one partition."""
+        if start.form in (StartForm.SEQ, StartForm.POSITION):
+            self.require_one(f"the position {start.value}")
+        if stop.form is EndForm.POSITION:
+            self.require_one(f"the position {stop.value}")
+
+    def require_one(self, what: str) -> None:
+        """Raise InvalidRequest if there are several partitions, because ``what`` needs one."""
+        name, count = self.first.name, len(self.partitions)
+        if count > 1:
+            raise InvalidRequest(
+                f"channel {name!r} has {count} partitions, and {what} applies to a single "
+                f"partition: open {name + ':0'!r} to {f'{name}:{count - 1}'!r}"
+            )
+
+    async def _scope(self, name: str, *, is_single: bool, waits: bool) -> ChannelInfo | None:
+        first = self.first
+        if first.topic:
+            return None
+        request = ScopeSubscription(
+            name=first.name, vcid=first.vcid, subscription=name, is_single=is_single
+        )
+        what = f"subscription {name!r}"
+        try:
+            if waits:
+                return await ask_coordinator(self._env, request, what)
+            return await ask_if_reachable(self._env, request, what)
+        except InvalidRequest as error:
+            # A coordinator of an earlier version does not know the request, and copies nothing.
+            if "UNIMPLEMENTED" not in str(error):
+                raise
+        await self._refresh(waits=waits)
+        return None
+
+    async def _refresh(self, *, waits: bool) -> None:
+        if not self.is_whole:
+            return
+        doubts, request = self._doubts, Locate(names=[self.first.name], cached=True)
+        what = f"look for new partitions of channel {self.first.name!r}"
+        found = await (ask_coordinator if waits else ask_if_reachable)(self._env, request, what)
+        if found is not None:
+            # If the channel was deleted, its leaders say so.
+            for first in found.channels:
+                await self._grow_to(first)
+            self._resolved = max(self._resolved, doubts)
+
+    async def _grow_to(self, first: ChannelInfo) -> None:
+        if first.vcid == self.first.vcid and first.partitions > len(self.partitions):
+            self.extend(await partitions_of(self._env, first, cached=True))
+
+
+class Layouts:
+    """Refreshes the layouts of one client's handles when the coordinator announces a growth.
+
+    Attributes:
+        announcements: counts the announcements, and the reconnections that may have hidden one.
+    """
+
+    def __init__(self, env: Environment) -> None:
+        self.announcements = 0
+        self._env = env
+        self._all: WeakKeyDictionary[Layout, None] = WeakKeyDictionary()
+        self._due: WeakKeyDictionary[Layout, None] = WeakKeyDictionary()
+        self._tasks = TaskSet(env.runtime)
+        self._is_refreshing = False
+        env.routing.on_growth = self._announced
+
+    def whole(self, partitions: Sequence[ChannelInfo], announcements: int) -> Layout:
+        """Return the layout of a channel that was looked up after so many announcements."""
+        layout = Layout(self._env, partitions, is_whole=True)
+        self._all[layout] = None
+        if announcements != self.announcements:
+            layout.doubt()
+            self._refresh_soon(layout)
+        return layout
+
+    def extend(self, partitions: Sequence[ChannelInfo]) -> None:
+        """Update all handles of a channel that this client has just changed."""
+        for layout in list(self._all):
+            if layout.first.vcid == partitions[0].vcid:
+                layout.extend(partitions)
+
+    async def close(self) -> None:
+        """Stop refreshing."""
+        await cancel_and_wait(*self._tasks)
+
+    def _announced(self, vcids: Sequence[int] | None) -> None:
+        self.announcements += 1
+        affected = [one for one in self._all if vcids is None or one.first.vcid in vcids]
+        for number, layout in enumerate(affected):
+            layout.doubt()
+            if layout.followers or number < EAGER_HANDLES:
+                self._refresh_soon(layout)
+
+    def _refresh_soon(self, layout: Layout) -> None:
+        self._due[layout] = None
+        if not self._is_refreshing:
+            self._is_refreshing = True
+            self._tasks.spawn(self._refresh_due(), "look for new partitions")
+
+    async def _refresh_due(self) -> None:
+        try:
+            while due := [layout for layout in self._due if layout.is_stale]:
+                await in_waves(self._refresh, due, REFRESHES_AT_ONCE)
+            self._due.clear()
+        finally:
+            self._is_refreshing = False
+
+    async def _refresh(self, layout: Layout) -> None:
+        try:
+            await layout.current()
+        except WoodpeckerError as error:
+            _log.debug("%s; trying again", error)
+            await self._env.runtime.sleep_ms(RETRY_MS)
