@@ -1,0 +1,198 @@
+"""The service under test: the simulator's members on virtual time, and a console for them."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from contextlib import contextmanager
+from dataclasses import replace
+from unittest.mock import patch
+
+import msgspec
+
+from woodpecker.app import backup
+from woodpecker.rpc.credentials import Access
+from woodpecker.server.console import groups
+from woodpecker.server.console.backend import Backend, View
+from woodpecker.server.console.brokers import Brokers
+from woodpecker.server.console.routes import ROUTES
+from woodpecker.streaming.requests import DescribeCluster, Move
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.testing.internal.stream_sim import brokers
+from woodpecker.testing.internal.stream_sim.plan import Plan
+from woodpecker.testing.internal.stream_sim.town import Town, serve
+from woodpecker.testing.sim.weather import Weather
+
+LARGE_BYTES = 3_000
+# A new leader's ticks can be this far ahead of the clock.
+TICK_STEP_S = DEFAULTS.tick_step_us / 1e6
+
+_SETTINGS = replace(
+    DEFAULTS, beat_ms=2_000, session_ttl_ms=6_000, chunk_from_bytes=2_000, chunk_bytes=1_000
+)
+_EAGER_ARCHIVE = {
+    "archive_interval_ms": 3_000,
+    "archive_min_age_ms": 0,
+    "archive_slice_bytes": 2_000,
+    "archive_block_bytes": 700,
+    "checkpoint_age_ms": 3_000,
+    "free_interval_ms": 3_000,
+    "free_patience_ms": 1,
+}
+
+
+class Cluster:
+    """One store and its members. A restore makes a new cluster."""
+
+    def __init__(self, setup, name):
+        settings = replace(
+            _SETTINGS,
+            pchannels=setup.logs,
+            expected_nodes=setup.members,
+            tail_bytes=setup.tail_bytes,
+            **(_EAGER_ARCHIVE if setup.eager_archive else {}),
+        )
+        plan = Plan(members=setup.members, combined=True, net_ms=(0.1, 0.5), settings=settings)
+        self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
+        self._numbers = itertools.count()
+        self._members = {}
+        self.application = self._new_machine("application")
+        view = View(
+            store=None,
+            connect=self.connect,
+            has_service=True,
+            registry=None,
+            gate=None,
+            options=(),
+            access=Access(),
+        )
+        self._console = Backend(view, self.application.runtime)
+
+    def _new_machine(self, name):
+        return self.town.machine(f"{name}.{next(self._numbers)}", Weather(), Weather())
+
+    async def connect(self):
+        return self.town.client(self.application)
+
+    async def start(self):
+        """Start the members that do not run, and wait until every log has a leader."""
+        for name in self.town.addresses:
+            if name not in self._members or self._members[name].has_ended:
+                machine = self._members[name] = self._new_machine(name)
+                machine.task = machine.process.start(serve(self.town, machine, name), "main")
+        await self._until_led()
+
+    async def _until_led(self):
+        while True:
+            await asyncio.sleep(1)
+            sides = [self.town.sides.get(one.name) for one in self._members.values()]
+            if all(sides):
+                owners = [one for side in sides for one in side.member.node.owners.values()]
+                if 0 < len(await self._logs()) <= sum(one.serving is not None for one in owners):
+                    break
+        await asyncio.sleep(TICK_STEP_S)
+
+    async def _logs(self):
+        return (await self._console.ask(DescribeCluster(), "describe the cluster")).pchannels
+
+    def _chosen(self, member):
+        machines = list(self._members.values())
+        return machines if member is None else [machines[member % len(machines)]]
+
+    def kill(self, member=None):
+        """Kill one member, or all of them."""
+        for machine in self._chosen(member):
+            machine.kill()
+
+    async def stop(self, member=None):
+        """Shut one member down in order, or all of them."""
+        for machine in self._chosen(member):
+            machine.should_end.set()
+            await machine.task
+
+    async def move(self, pchannel):
+        """Move a log to another member, if there is one."""
+        (log,) = (one for one in await self._logs() if one.pchannel == pchannel)
+        if others := [name for name in self._members if name != log.node]:
+            await self._console.ask(Move(pchannel=pchannel, node=others[0]), "move a log")
+            await self._until_led()
+
+    async def back_up(self, directory):
+        async with self._new_machine("backup").client(background=False) as store:
+            await backup.back_up(store, directory, lambda *_: None)
+
+    async def restore(self, directory):
+        async with self._new_machine("restore").client(background=False) as store:
+            await backup.restore(store, directory, lambda *_: None)
+
+    async def close(self):
+        await self._console.close()
+        self.kill()
+
+    async def get(self, path, **query):
+        """Answer a request to the console's API. Only HTTP and the login are left out."""
+        route = next(one for one in ROUTES if one.method == "GET" and one.match(path) is not None)
+        asked = msgspec.convert(route.match(path) | query, route.takes)
+        with patch.object(asyncio.get_running_loop(), "create_connection", self._connect_to_broker):
+            return await route.work(self._console, asked)
+
+    async def _connect_to_broker(self, new_protocol, host, _port, **_options):
+        client = new_protocol()
+        broker = self.town.sides[self._members[host].name].server.connect("")
+        return _Socket(client, broker), client
+
+
+class _Socket(asyncio.Transport):
+    """Both ends of a connection. The console calls ``write``, and the broker ``writelines``."""
+
+    def __init__(self, client, broker):
+        super().__init__({"peername": ("console", 1), "socket": self})
+        self._client, self._broker = client, broker
+        self._is_closed = False
+        client.connection_made(self)
+        broker.connection_made(self)
+
+    def write(self, data):
+        self._broker.get_buffer(-1)[: len(data)] = data
+        self._broker.buffer_updated(len(data))
+
+    def writelines(self, parts):
+        self._client.data_received(b"".join(parts))
+
+    def setsockopt(self, *_):
+        pass
+
+    def is_closing(self):
+        return self._is_closed
+
+    def close(self):
+        if not self._is_closed:
+            self._is_closed = True
+            self._client.connection_lost(None)
+            self._broker.connection_lost(None)
+
+    abort = close
+
+
+class _BrokersWithHosts(brokers.SlotBrokers):
+    async def all(self, listener):
+        return [replace(one, host=one.node) for one in await super().all(listener)]
+
+
+async def _first_broker(_backend):
+    return Brokers([("n0", 0)], None, ())
+
+
+async def _without_a_thread(_executor, work, *args):
+    return work(*args)
+
+
+@contextmanager
+def without_threads_and_sockets(loop):
+    """Let backups and the console run on virtual time."""
+    with (
+        patch.object(loop, "run_in_executor", _without_a_thread),
+        patch.object(brokers, "SlotBrokers", _BrokersWithHosts),
+        patch.object(groups, "brokers_of", _first_broker),
+    ):
+        yield

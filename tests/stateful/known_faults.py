@@ -1,0 +1,66 @@
+"""Searches from seed 0 on until it has found five faults of release 27bd2caa.
+
+The search is the ordinary one. The table only recognizes a fault, by the rule that was broken and
+by the steps that are left after shrinking. ``test_channels.py`` runs this on that release's source.
+"""
+
+# ruff: noqa: T201  this is a command
+
+from __future__ import annotations
+
+import gc
+import logging
+import re
+import sys
+
+from tests.stateful.search import draw, run, shrink
+
+MAX_SEEDS = 3_000
+
+FAULTS = {
+    "A subscription that starts at latest skips the messages of an added partition": (
+        r"(filtered-)?subscription misses messages",
+        r"AddPartition.*Take\([^)]*start='latest'(, leave_first=True)?\)$",
+    ),
+    "A running subscription does not find an added partition": (
+        r"running (filtered-)?subscription misses messages",
+        r"Follow.*AddPartition",
+    ),
+    "Kafka's consumers get messages that were trimmed from a batch": (
+        r"a message is readable after trim",
+        r"Send\([^)]*count=.*Trim\(",
+    ),
+    "Native readers get records that were deleted from a batch": (
+        r"(consume|the table) differs",
+        r"(Produce|KafkaTransaction)\([^)]*count=.*DeleteRecords\([^)]*keep=",
+    ),
+    "Deleted records come back when the age limit is raised": (
+        r"a message is readable after DeleteRecords",
+        r"DeleteRecords.*SetAge",
+    ),
+}
+
+
+def _is_fault(failure, rule, steps):
+    return re.fullmatch(rule, failure.rule) and re.search(
+        steps, "; ".join(map(repr, failure.steps))
+    )
+
+
+def main():
+    logging.disable()
+    gc.freeze()
+    missing = dict(FAULTS)
+    for seed in range(MAX_SEEDS):
+        failure = run(draw(seed))
+        for name, patterns in list(missing.items()) if failure else ():
+            if _is_fault(failure, *patterns) and _is_fault(shrunk := shrink(failure), *patterns):
+                print(f"{name}\n  seed {seed}: {shrunk}", flush=True)
+                del missing[name]
+        if not missing:
+            return None
+    return f"Not found: {list(missing)}"
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,42 @@
+"""Every reader of a channel agrees with a plain reference, whatever is done to the channel."""
+
+import subprocess
+import sys
+
+import pytest
+from tests.integration.released_kit import ROOT, released_env
+from tests.stateful.search import draw, run, shrink
+from tests.stateful.step import parse
+from tests.tiers import seeds
+
+from woodpecker.streaming import Channel
+
+
+@pytest.mark.parametrize("seed", seeds(80, fast=2))
+def test_the_service_agrees_with_the_reference(seed):
+    if failure := run(draw(seed)):
+        pytest.fail(str(shrink(failure)), pytrace=False)
+
+
+def test_printed_steps_can_be_replayed():
+    steps = draw(0)
+    assert parse("; ".join(map(repr, steps))) == steps
+
+
+@pytest.mark.deep
+def test_a_planted_bug_is_shrunk_to_the_steps_that_show_it(monkeypatch):
+    async def do_nothing(*_):
+        pass
+
+    monkeypatch.setattr(Channel, "reset_subscription", do_nothing)
+    steps = parse("Setup(logs=2); Send(count=6); Wait(); Take(); Read(); Reset(); Take(); Poll()")
+    failure = shrink(run(steps))
+    assert failure.rule == "subscription misses messages"
+    assert failure.steps == parse("Setup(); Send(); Take(); Reset(); Take()")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+def test_the_search_finds_the_known_faults_of_a_release(tmp_path):
+    command = [sys.executable, "-m", "tests.stateful.known_faults"]
+    subprocess.run(command, cwd=ROOT, env=released_env(tmp_path, "27bd2caa"), check=True)
