@@ -342,11 +342,11 @@ class GroupAdmin(Admin):
 
     async def _progress(self, committed: dict[Place, int], leaders: Leaders) -> list[Progress]:
         ends = await self._offsets(committed, LATEST, leaders)
-        unread = [place for place, offset in committed.items() if offset == NO_COMMIT]
+        unread = [place for place, offset in committed.items() if offset < ends.get(place, 0)]
         begins = await self._offsets(unread, EARLIEST, leaders)
         progress = []
         for place, offset in sorted(committed.items()):
-            first = max(begins.get(place, offset), 0)
+            first = max(begins.get(place, 0), offset, 0)
             end = max(ends.get(place, offset), 0)
             seconds = None
             if (leader := leaders.get(place)) is not None:

@@ -73,6 +73,20 @@ async def test_lag_includes_the_subscribed_partitions_that_have_no_commit():
 
 
 @on_virtual_time
+async def test_lag_leaves_out_messages_that_were_removed():
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("a")
+        await client.produce("a", batch(b"1", b"2", b"3"))
+        await commit(client, "group", "a", 1)
+        await (await service.native.open_channel("a")).trim("latest")
+        await client.produce("a", batch(b"4"))
+        group = await admin_of(service).describe("group")
+        assert lags(group) == [("a", 0, 1, 1)]
+        assert group.seconds > 0
+
+
+@on_virtual_time
 async def test_listing_groups_does_not_list_all_topics_for_each_group(monkeypatch):
     async with a_service() as service:
         client, topics = service.connect(), service.context.topics
