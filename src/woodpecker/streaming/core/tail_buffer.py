@@ -59,6 +59,11 @@ class TailBuffer(Generic[Content]):
         self._ephemerals: deque[int] = deque()  # the slot numbers of the ephemerals still held
         self._numbers: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))  # by vcid
 
+    @property
+    def next_number(self) -> int:
+        """The number that the next slot will get."""
+        return self._base + len(self._slots)
+
     def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> Slot[Content]:
         """Add the next acknowledged batch and return its slot."""
         assert meta.seq == self.next, f"batch {meta.seq} where {self.next} must follow"
@@ -115,7 +120,7 @@ class TailBuffer(Generic[Content]):
         Only batches of other channels are skipped, and no Grants. The last of them is not skipped,
         because it tells the reader which seq and tick it has reached.
         """
-        wanted = self._base + len(self._slots)
+        wanted = self.next_number
         for key in (vcid, _EVERYBODY):
             numbers = self._numbers.get(key)
             if numbers and numbers[-1] >= number:

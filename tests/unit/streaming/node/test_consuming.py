@@ -15,7 +15,6 @@ from tests.unit.streaming.node.kit import (
     is_class,
     one_node,
     produce,
-    until,
 )
 
 from woodpecker.streaming import frames, requests
@@ -341,7 +340,7 @@ async def test_ephemerals_are_shown_in_order_to_who_is_there_and_never_written()
         ticks = [m.position.tick for m in live.got[1]]
         assert ticks == sorted(set(ticks))
         late = await consume(cluster, member)
-        await until(lambda: [m.payload for m in late.got[1] if not m.ephemeral] == [b"a", b"b"])
+        assert await late.until(2) == [b"a", b"b"]
         await live.close()
         await late.close()
 

@@ -82,6 +82,8 @@ class ServedConsumer:
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
         self._reader = ChannelReader(serving, wish.vcid, begin.read_from, begin.position)
+        # Ephemeral messages in earlier slots were sent before this consumer connected.
+        self._first_live_slot = serving.tail.next_number
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
         # The batch of an open transaction before which the consumer has paused.
@@ -204,7 +206,8 @@ class ServedConsumer:
         """Take in a slot, or return False if the consumer cannot pass it in the tail buffer now."""
         content = slot.content
         if isinstance(content, Ephemeral):
-            self._take_ephemeral(content)
+            if slot.number >= self._first_live_slot:
+                self._take_ephemeral(content)
         elif content is not None:
             if type(content.meta.column.body) is not TxnRecords:
                 self._take(content)

@@ -135,6 +135,11 @@ class Tail:
             self._next = slot.number + 1
         return slot
 
+    @property
+    def next_number(self) -> int:
+        """The number that the next slot will get."""
+        return self._buffer.next_number
+
     def attach(self, seq: int) -> int | None:
         """Return the slot number at which to read from ``seq``, or None if the log must be read."""
         return self._buffer.attach(seq)
