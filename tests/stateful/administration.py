@@ -61,6 +61,8 @@ async def _change_policy(trial, **options):
 
 
 class SetAge(Step):
+    weight = 2
+
     seconds: int = one_of(0, 20, 60)
 
     async def run(self, trial):

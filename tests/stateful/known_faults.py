@@ -20,7 +20,7 @@ MAX_SEEDS = 3_000
 FAULTS = {
     "A subscription that starts at latest skips the messages of an added partition": (
         r"(filtered-)?subscription misses messages",
-        r"AddPartition.*Take\([^)]*start='latest'(, leave_first=True)?\)$",
+        r"Take.*AddPartition.*Take\((?![^)]*(queue|old_handle))[^)]*start='latest'",
     ),
     "A running subscription does not find an added partition": (
         r"running (filtered-)?subscription misses messages",
@@ -36,15 +36,17 @@ FAULTS = {
     ),
     "Deleted records come back when the age limit is raised": (
         r"a message is readable after DeleteRecords",
-        r"DeleteRecords.*SetAge",
+        r"(retention_age_s|SetAge).*Wait.*DeleteRecords.*SetAge",
     ),
 }
 
 
-def _is_fault(failure, rule, steps):
-    return re.fullmatch(rule, failure.rule) and re.search(
-        steps, "; ".join(map(repr, failure.steps))
-    )
+def _has(steps, pattern):
+    return re.search(pattern, "; ".join(map(repr, steps)))
+
+
+def _is_fault(failure, rule, pattern):
+    return re.fullmatch(rule, failure.rule) and _has(failure.steps, pattern)
 
 
 def main():
@@ -52,7 +54,11 @@ def main():
     gc.freeze()
     missing = dict(FAULTS)
     for seed in range(MAX_SEEDS):
-        failure = run(draw(seed))
+        steps = draw(seed)
+        # This only saves time, because a seed without a fault's steps cannot shrink to them.
+        if not any(_has(steps, pattern) for _, pattern in missing.values()):
+            continue
+        failure = run(steps)
         for name, patterns in list(missing.items()) if failure else ():
             if _is_fault(failure, *patterns) and _is_fault(shrunk := shrink(failure), *patterns):
                 print(f"{name}\n  seed {seed}: {shrunk}", flush=True)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import itertools
 import random
 import tempfile
 import traceback
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from tests.stateful.administration import Wait
@@ -16,7 +18,7 @@ from tests.stateful.reading import READERS, Read
 from tests.stateful.reference import Disagreement
 from tests.stateful.sending import KafkaTransaction, Send
 from tests.stateful.step import KINDS
-from tests.stateful.subscribing import SUBSCRIPTIONS, Follow, Take
+from tests.stateful.subscribing import ALL, SUBSCRIPTIONS, Take
 from tests.stateful.trial import Setup, Trial
 
 from woodpecker.testing.sim.loop import simulated_loop
@@ -41,28 +43,30 @@ class Failure:
 def draw(seed):
     """Return the steps of a seed.
 
-    Each seed uses only some kinds of steps and two subscriptions, so that those meet often. It ends
-    with every reader, and with all messages that its subscriptions have left.
+    Each seed uses only some kinds of steps and some values of their fields, so that those meet
+    often. It ends with every reader, and with all messages that its subscriptions have left.
     """
     rng = random.Random(seed)
-    share = rng.choice((0.25, 0.4, 0.7))
-    kinds = [kind for _, kind in sorted(KINDS.items()) if rng.random() < share]
-    kinds = list(dict.fromkeys([Send, Wait, Read, *kinds]))
-    names = ["consume", *rng.sample(list(SUBSCRIPTIONS), 2)]
+    every = [kind for _, kind in sorted(KINDS.items())]
+    kinds = rng.choices(every, [kind.weight for kind in every], k=rng.choice((6, 12, 30)))
+    kinds = list(dict.fromkeys([Send, Wait, *kinds]))
+    names = rng.sample(list(SUBSCRIPTIONS), rng.choice((1, 2)))
 
-    def draw_step(kind):
-        choices = kind.choices()
-        if "name" in choices:
-            choices["name"] = [one for one in choices["name"] if one in names]
-        return kind(**{name: rng.choice(values) for name, values in choices.items()})
+    @functools.cache
+    def values_of(field, values):
+        if field == "name":
+            return [one for one in values if one in names or one not in SUBSCRIPTIONS]
+        return rng.choice((values, values, [rng.choice(values)]))
 
-    drawn = rng.choices(kinds, [kind.weight for kind in kinds], k=STEPS)
-    steps = [draw_step(kind) for kind in (Setup, *drawn)]
-    starts = {one.name: one.start for one in steps if isinstance(one, Take | Follow)}
-    reads = [replace(draw_step(Read), reader=name) for name in READERS]
-    takes = [Take(name=name, start=starts.get(name, "earliest")) for name in names[1:]]
-    ending = [KafkaTransaction(count=0), *reads, *takes]
-    return steps + rng.sample(ending, len(ending))
+    def draw_step(kind, **fixed):
+        drawn = {name: rng.choice(values_of(name, some)) for name, some in kind.choices().items()}
+        return kind(**drawn | fixed)
+
+    middle = rng.choices(kinds, [kind.weight for kind in kinds], k=STEPS)
+    reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
+    takes = [draw_step(Take, name=name, count=ALL) for name in names]
+    ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)
+    return [*map(draw_step, (Setup, *middle)), *itertools.chain(*ending)]
 
 
 def run(steps, coverage=None):
