@@ -26,7 +26,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.node.queues import registry
 from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.streaming.node.queues.source import resolve_start
-from woodpecker.streaming.node.upkeep.restore import Restoring
+from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 from woodpecker.testing.virtual import on_virtual_time
 
 ACK, NACK, REJECT, EXTEND, RELEASE = Disposition
@@ -304,7 +304,9 @@ async def test_after_a_restore_or_a_loss_no_old_acknowledgement_finishes_a_new_m
         if how == "loss":
             await restoring.rewind_after_loss(log)
         else:
-            assert await restoring.prepare([log], {}, [VCID]) == []
+            copied = CopiedLog(log=log, checkpoints=(), tail_before=None)
+            prepared = await restoring.prepare([copied], [], term=cluster.term + 1, next_vcid=0)
+            assert not prepared.broken
         member = await next_leader(cluster)
         await (await produce(cluster, member)).put(b"new")
         working = Working(await open_queue(member))

@@ -11,6 +11,7 @@ from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
 from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
+from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
@@ -25,6 +26,7 @@ PARTS = (
     CONSUMERS,
     RECORDS,
     COMPACTED,
+    RESTORES,
     TRANSACTIONS,
     ARCHIVE,
     QUEUES,

@@ -1,0 +1,1 @@
+"""Models of backups, restores and interrupted changes. Part "stream-restores"."""

@@ -1,0 +1,63 @@
+"""The worlds and mutants of the part "stream-restores"."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from woodpecker.streaming.core.history import is_cut_off, term_after_restore
+from woodpecker.testing.internal.model.cases import Mutant, Part, World
+from woodpecker.testing.internal.model.checker import Model
+from woodpecker.testing.internal.stream_model.restores.letters import LettersModel
+from woodpecker.testing.internal.stream_model.restores.positions import PositionsModel
+from woodpecker.testing.internal.stream_model.restores.settling import SettlingModel, is_settled
+
+
+def _mutant(name: str, model: Callable[..., Model[Any]], **rules: object) -> Mutant:
+    return Mutant(name=name, make=partial(model, **rules))
+
+
+RESTORES = Part(
+    name="stream-restores",
+    worlds=(
+        World(name="a saved position and two restores", make=PositionsModel),
+        World(name="two changes, crashes and a restore", make=SettlingModel, goal=is_settled),
+        World(name="dead letters and a restore", make=LettersModel),
+    ),
+    mutants=(
+        _mutant(
+            "a restore continues with the next term",
+            PositionsModel,
+            term_after_restore=lambda known, _: max(known) + 1,
+        ),
+        _mutant(
+            "a restore ignores the clock",
+            PositionsModel,
+            term_after_restore=lambda known, _: term_after_restore(known, 0),
+        ),
+        _mutant(
+            "after a restore only seqs are compared",
+            PositionsModel,
+            is_cut_off=lambda at, fork: is_cut_off(at, replace(fork, last_term=fork.next_term)),
+        ),
+        _mutant(
+            "after a restore only terms are compared",
+            PositionsModel,
+            is_cut_off=lambda at, fork: is_cut_off(replace(at, seq=0), fork),
+        ),
+        _mutant("a restore forgets earlier ones", PositionsModel, copies_forks=False),
+        _mutant(
+            "a change of the age sets no mark",
+            SettlingModel,
+            needs_mark=lambda before, _: before.is_policy_unsettled,
+        ),
+        _mutant("an order for the age has no version", SettlingModel, sends_version=False),
+        _mutant(
+            "a restore marks no record", SettlingModel, marked_records=lambda records, *_: records
+        ),
+        _mutant("a restore sends no dead letter again", LettersModel, restore=lambda row, _: row),
+        _mutant("a backup notes the tails too late", LettersModel, notes_tail_first=False),
+    ),
+)
