@@ -120,6 +120,11 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
     return head
 
 
+def record_count(data: memoryview | bytes) -> int:
+    """Return the number of records in a batch, which is the last field of its header."""
+    return int.from_bytes(data[HEAD.size - 4 : HEAD.size])
+
+
 def read_head(data: memoryview | bytes) -> BatchHead:
     """Parse the header at the start of ``data`` and ignore the rest. Raises: BadBatch."""
     if len(data) < HEAD.size:

@@ -15,9 +15,10 @@ from tests.unit.kafka.test_fetch import fetch, waiting
 from tests.unit.kafka.test_fetch_sessions import SessionClient, news
 
 from woodpecker.codec.kafka_records import CONTROL, read_head
-from woodpecker.kafka.backend import views
-from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
+from woodpecker.kafka.backend import fetcher, views
+from woodpecker.kafka.backend.fetcher import Found
 from woodpecker.kafka.ports import Fetched, StoredBatch
+from woodpecker.streaming.node.read import offset_reader
 from woodpecker.testing.virtual import on_virtual_time
 
 GAP = batch(b"gone", b"gone")
@@ -26,15 +27,14 @@ GAP = batch(b"gone", b"gone")
 @pytest.fixture
 def hidden(monkeypatch):
     """Makes every batch ``GAP`` a gap of two offsets, as an abort would."""
-    take = BatchFetcher._take
+    real = offset_reader.has_messages
 
-    async def hiding(self, found, piece):
-        if piece.messages.payloads[0] != GAP:
-            return await take(self, found, piece)
-        found.skip_to(piece.meta.column.offset + 2)
-        return True
+    def has_messages(serving, meta, **options):
+        is_gap = (meta.size_bytes, meta.messages) == (len(GAP), 2)
+        return not is_gap and real(serving, meta, **options)
 
-    monkeypatch.setattr(BatchFetcher, "_take", hiding)
+    for module in (fetcher, offset_reader):
+        monkeypatch.setattr(module, "has_messages", has_messages)
 
 
 def shape(partition):

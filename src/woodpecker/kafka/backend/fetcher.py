@@ -1,8 +1,7 @@
 """Turns an offset into the record batches of a Fetch response.
 
-``ChannelReader`` supplies the log batches. Each one that delivers messages carries its first offset
-(C34), and a native transaction has its offsets at its commit. Kafka's own batches are returned as
-they were stored, and native messages are packed into new ones.
+An ``OffsetReader`` finds the stored batches, unless they are among the newest. Kafka's own batches
+are returned as they were stored, and native messages are packed into new ones.
 
 [C55] A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
 with a commit marker at the last of them. Connect and Streams wait until their position reaches the
@@ -12,22 +11,23 @@ end of a partition, and would otherwise wait forever.
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
 from woodpecker.codec.kafka_markers import commit_marker
-from woodpecker.errors import Corrupt, OutOfRange
+from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import PartitionView
+from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
-from woodpecker.streaming.core.isolation import Visibility
-from woodpecker.streaming.core.marks import Place
+from woodpecker.streaming.codec.slices import KAFKA, Entry
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.channel_reader import ChannelReader, delivery_of
+from woodpecker.streaming.node.read.channel_reader import delivery_of
 from woodpecker.streaming.node.read.log_batch import LogBatch
-from woodpecker.streaming.node.read.outgoing_batches import whole_of
+from woodpecker.streaming.node.read.moving_starts import exact_start
+from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, has_messages
+from woodpecker.streaming.node.read.outgoing_batches import whole_of, whole_of_entry
 
 
 @dataclass(slots=True, kw_only=True)
@@ -67,23 +67,19 @@ class Found:
 
 
 class BatchFetcher:
-    """Finds the record batches of one partition by offset, in the tail buffer or in the log."""
+    """Finds the record batches of one partition by offset."""
 
     def __init__(self, leader: PchannelLeader, view: PartitionView, epoch_base: int) -> None:
         self._leader = leader
         self._view = view
         self._epoch_base = epoch_base
 
-    @property
-    def end(self) -> int:
-        """The high watermark, which is the offset after the last acknowledged message."""
-        return self._view.end
-
     async def at_tail(self, found: Found) -> bool:
         """Add the newest batches, whose slots the view remembers, without scanning for them.
 
-        Return False if ``found.next`` is older than those and needs ``from_log``.
+        Return False if ``found.next`` is older than those and needs ``catch_up``.
         """
+        fold, vcid = self._leader.sequencer.fold, self._view.vcid
         while found.next < self._view.end and found.next < found.end:
             slots, before = self._view.recent(found.next), found.next
             if slots is None:
@@ -95,139 +91,120 @@ class BatchFetcher:
                     return False
                 if slot is None or slot.number != number or not isinstance(slot.content, LogBatch):
                     return False
-                if _holds(slot.content.meta, found.next) and not await self._take(
-                    found, slot.content
-                ):
+                batch, meta = slot.content, slot.content.meta
+                # Such a batch may be compacted, or the fold has forgotten its abort [C77].
+                if meta.seq < fold.passed(vcid):
+                    return False
+                first = meta.column.offset
+                end = first + delivered(meta.column.body, meta.count)
+                if first >= found.end:
+                    return True
+                if not has_messages(self._leader, meta, committed=found.is_committed):
+                    found.skip_to(end)
+                elif end > found.next and not found.add(await self._from_log(batch, end - first)):
                     return True
             if found.next == before:
                 return False
         return True
 
-    async def from_log(self, found: Found, begin: Place, until_ms: float) -> Place:
-        """Scan from ``begin`` until batches are found or time is up, and return where to resume.
+    async def catch_up(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
+        """Add batches from the archive or the log, until there are some or the time is up.
+
+        Once there is a batch, only blocks of the archive that have already arrived are added.
 
         Raises:
-            OutOfRange: The log was trimmed. Other errors of the log pass through as well.
+            OutOfRange: The log was trimmed. Refused and the errors of the store pass through too.
         """
-        leader, end = self._leader, min(self._view.end, found.end)
-        reached = begin
-        async for pieces, end_of_stretch in self._stretches(begin):
-            reached = end_of_stretch
-            for piece in pieces:
-                meta = piece.meta
-                is_wanted = _holds(meta, found.next)
-                if is_wanted and (not await self._take(found, piece) or found.next >= end):
-                    return _before(meta) if _holds(meta, found.next) else _after(meta)
-                # Each native transaction may need a read of its own. Many of them would outlast the
-                # client's timeout, and every retry would begin with the first again.
-                if is_wanted and _is_commit(meta) and leader.runtime.monotonic_ms() >= until_ms:
-                    return _after(meta)
-            if found.batches or leader.runtime.monotonic_ms() >= until_ms:
-                break
-            await leader.runtime.sleep_ms(0)
-        return reached
+        leader, view, now_ms = self._leader, self._view, self._leader.runtime.monotonic_ms
+        end, place = min(view.end, found.end), view.place_of(found.next)
+        reader = OffsetReader(
+            leader, view.vcid, found.next, end, committed=found.is_committed, place=place
+        )
+        is_paced = reader.is_in_archive and pace and not pace.may_wait_for_slice(now_ms())
+        while reader.is_in_archive:
+            before = reader.next
+            waits = not (is_paced or found.batches)
+            if not await self._step(found, reader, until_ms, waits=waits) or reader.next == before:
+                return
+        if found.batches or reader.next >= end:
+            return
+        if pace is not None:
+            seq = await reader.locate()
+            is_cold = leader.tail.attach(seq) is None
+            if is_cold and not pace.may_read(leader.name, view.vcid, seq, leader.runs.span):
+                return
+        while await self._step(found, reader, until_ms):
+            if found.batches or reader.next >= end or now_ms() >= until_ms:
+                view.remember(found.next, reader.place)
+                return
 
-    async def first_offset(self, seq: int, known: Place) -> int:
-        """Return the offset of the first message in a batch that begins at ``seq`` or later.
-
-        Messages from before offsets were counted are counted backwards from the next batch that has
-        an offset, or from ``known``, which is a later place.
-        """
-        count = 0
-        async for pieces in ChannelReader(self._leader, self._view.vcid, seq).scan():
-            for piece in pieces:
-                meta = piece.meta
-                if meta.seq >= known[0]:
-                    return known[1] - count
-                if meta.column.offset >= 0:
-                    return meta.column.offset - count
-                if meta.seq < self._leader.sequencer.fold.counted_from:
-                    count += delivered(meta.column.body, meta.count)
-        return known[1] - count
-
-    async def seq_of(self, offset: int, begin: Place) -> int:
-        """Scan from ``begin`` for the batch that holds ``offset``. Return its seq, or the tail."""
-        seq = begin[0]
-        async for pieces, (end, _) in self._stretches(begin):
-            seq = end
-            for piece in pieces:
-                if _holds(piece.meta, offset):
-                    return piece.meta.seq
-        return seq
-
-    async def _stretches(self, place: Place) -> AsyncIterator[tuple[Sequence[LogBatch], Place]]:
-        """Yield the batches that deliver messages, in stretches, each with the place after it.
-
-        Batches from before offsets were counted are given their offsets on the way.
-        """
-        seq, offset = place
-        reader = ChannelReader(self._leader, self._view.vcid, seq)
-        async for pieces in reader.scan():
-            numbered = []
-            for piece in pieces:
-                meta = piece.meta
-                if meta.seq < self._leader.sequencer.fold.counted_from:
-                    if not delivered(meta.column.body, meta.count):
-                        continue
-                    piece = piece.at_offset(offset)  # noqa: PLW2901
-                elif meta.column.offset < 0:
-                    continue
-                numbered.append(piece)
-                _, offset = _after(piece.meta)
-            yield numbered, (reader.assembly.next_seq, offset)
-
-    async def _take(self, found: Found, piece: LogBatch) -> bool:
-        """Add what the batch delivers to ``found``, and return whether there is room for more."""
-        meta = piece.meta
-        column, body = meta.column, meta.column.body
-        epoch = self._epoch_base + column.term
-        count = delivered(body, meta.count)
-        if column.offset >= found.end:
+    async def _step(
+        self, found: Found, reader: OffsetReader, until_ms: float, *, waits: bool = True
+    ) -> bool:
+        """Add what the reader finds next, and return whether the response can take more."""
+        leader = self._leader
+        batches = await reader.read(found.max_bytes - found.size_bytes, waits=waits)
+        # What was removed meanwhile is no gap, and the next Fetch is refused for it [C32].
+        if found.next < (await exact_start(leader, self._view.vcid, found.next)).offset:
             return False
-        if type(body) is TxnRecords and found.is_committed and self._is_aborted(meta):
-            found.skip_to(column.offset + count)
-            return True
-        if isinstance(body, Records):
-            data: bytes | memoryview = piece.messages.payloads[0]
-        elif not isinstance(body, Data | Broadcast):
-            found.skip_to(column.offset + count)
-            return True
+        for batch in batches:
+            source = batch.source
+            if isinstance(source, Entry):
+                if not found.add(self._from_entry(source)):
+                    return False
+            # Each native transaction may need a read of its own. Many of them would outlast the
+            # client's timeout, and every retry would begin with the first again.
+            elif not found.add(await self._from_log(source, batch.end - batch.offset)) or (
+                _is_commit(source.meta) and leader.runtime.monotonic_ms() >= until_ms
+            ):
+                is_added, meta = found.next == batch.end, source.meta
+                place = (meta.end, batch.end) if is_added else (meta.seq, batch.offset)
+                self._view.remember(found.next, place)
+                return False
+        found.skip_to(reader.next)
+        await leader.runtime.sleep_ms(0)
+        return True
+
+    async def stored(self, batch: NumberedBatch) -> StoredBatch:
+        """Return a batch in Kafka's format. Raises: the errors of ``catch_up``."""
+        if isinstance(batch.source, Entry):
+            return self._from_entry(batch.source)
+        return await self._from_log(batch.source, batch.end - batch.offset)
+
+    async def _from_log(self, batch: LogBatch, count: int) -> StoredBatch:
+        column = batch.meta.column
+        epoch = self._epoch_base + column.term
+        if isinstance(column.body, Records):
+            data: bytes | memoryview = batch.messages.payloads[0]
         else:
-            whole = whole_of(await delivery_of(self._leader, piece))
+            whole = whole_of(await delivery_of(self._leader, batch))
             if len(whole.messages) != count:
-                where = f"seq {meta.seq}"
+                where = f"seq {batch.meta.seq}"
                 text = f"{len(whole.messages)} messages at {where}, counted are {count}"
                 raise Corrupt(text, where=where)
             data = batch_of(
                 whole.messages, offset=column.offset, ticks=whole.ticks, leader_epoch=epoch
             )
-        return found.add(
-            StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
-        )
+        return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
-    def _is_aborted(self, meta: BatchMeta) -> bool:
-        """Judge a batch below the last stable offset. Raises: OutOfRange: it was passed [C77]."""
-        visibility = self._leader.isolation.visibility(meta)
-        assert visibility is not Visibility.OPEN
-        if visibility is Visibility.PASSED:
-            raise OutOfRange(f"the batch at seq {meta.seq} is no longer in the log")
-        return visibility is Visibility.ABORTED
+    def _from_entry(self, entry: Entry) -> StoredBatch:
+        epoch = self._epoch_base + entry.term
+        if entry.kind == KAFKA:
+            data = entry.payloads[0]
+        else:
+            whole = whole_of_entry(entry)
+            data = batch_of(
+                whole.messages,
+                offset=entry.offset,
+                ticks=whole.ticks,
+                leader_epoch=epoch,
+                deltas=entry.indexes,
+            )
+        return StoredBatch(
+            base_offset=entry.offset, leader_epoch=epoch, count=entry.span, data=data
+        )
 
 
 def _is_commit(meta: BatchMeta) -> bool:
     body = meta.column.body
     return isinstance(body, Data) and body.commit
-
-
-def _before(meta: BatchMeta) -> Place:
-    return meta.seq, meta.column.offset
-
-
-def _after(meta: BatchMeta) -> Place:
-    return meta.end, meta.column.offset + delivered(meta.column.body, meta.count)
-
-
-def _holds(meta: BatchMeta, offset: int) -> bool:
-    """Return whether the batch holds a message at or after ``offset``."""
-    first = meta.column.offset
-    return first >= 0 and first + delivered(meta.column.body, meta.count) > offset

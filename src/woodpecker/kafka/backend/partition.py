@@ -9,10 +9,8 @@ from typing import TypeVar
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
-from woodpecker.kafka.backend.archive_fetcher import ArchiveFetcher
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
-from woodpecker.kafka.backend.offset_locator import OffsetLocator
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.catch_up import CatchUpPace
@@ -29,14 +27,16 @@ from woodpecker.kafka.ports import (
 from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.isolation import last_stable
-from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings, is_compact_only
+from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
+from woodpecker.streaming.node.read.offset_reader import OffsetReader
 
-UNBOUNDED_MS = float("inf")
+# A Fetch applies the retention age only this long after it was last applied. Otherwise the start
+# that a consumer has just been told could expire through its own first Fetch.
+AGE_PAUSE_MS = 10_000.0
 TRIES = 3  # of a request under which the log is trimmed
 
 T = TypeVar("T")
@@ -66,8 +66,7 @@ class LedPartition:
         self._view = PartitionView(leader, vcid)
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
-        self._archived = ArchiveFetcher(leader, vcid, epoch_base)
-        self._locator = OffsetLocator(leader, vcid, self._fetcher, log)
+        self._age_due_ms = float("-inf")
         self._configured = -1
 
     @property
@@ -80,7 +79,6 @@ class LedPartition:
         if announced >= self._configured:
             self._configured = announced
             self.rules = batch_rules(active_settings(topic.attributes))
-            self._locator.ignores_age = is_compact_only(topic.attributes)
 
     @property
     def end(self) -> int:
@@ -130,7 +128,10 @@ class LedPartition:
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None,
         *, committed: bool,
     ) -> Fetched:  # fmt: skip
-        start = await self._locator.start(offset)
+        leader = self._leader
+        if offset < self._view.end and self._may_have_expired(offset):
+            await self._apply_age()
+        start = (await exact_start(leader, self.vcid, offset)).offset
         if not start <= offset <= self._view.end:
             await self._prove()
             if not start <= offset <= self._view.end:
@@ -139,9 +140,8 @@ class LedPartition:
         found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
         if committed:
             found.end = self._stable(start)
-        needs_log = offset >= self._archived.end or await self._from_archive(found, pace)
-        if needs_log and not await self._fetcher.at_tail(found) and not found.batches:
-            await self._from_log(found, self._leader.runtime.monotonic_ms() + wait_ms, pace)
+        if not await self._fetcher.at_tail(found) and not found.batches:
+            await self._fetcher.catch_up(found, leader.runtime.monotonic_ms() + wait_ms, pace)
         self._leader.counts.delivered(self.vcid, sum(batch.count for batch in found.batches))
         found.finish()
         if not found.batches:
@@ -162,24 +162,29 @@ class LedPartition:
         first_open = self._first_open(start)
         return self._view.end if first_open is None else first_open
 
-    async def _from_archive(self, found: Found, pace: CatchUpPace | None) -> bool:
-        """Add batches from the slices, and return whether there was only a gap up to their end."""
-        waits = pace is None or pace.may_wait_for_slice(self._leader.runtime.monotonic_ms())
-        return await self._archived.fill(found, waits=waits) and not found.batches
+    def _may_have_expired(self, offset: int) -> bool:
+        leader, fold = self._leader, self._leader.sequencer.fold
+        channel = fold.vchannels.get(self.vcid)
+        if channel is None or channel.retention_age_s is None:
+            return False
+        archive, tick = fold.archives.of(self.vcid), self._view.tick_before(offset)
+        if tick < 0 and archive.slices:
+            at, slices = archive.at_offset(offset), archive.slices
+            tick = slices[at].first_tick if at < len(slices) else slices[-1].last_tick
+        is_old = tick < leader.sequencer.age_clock_us - channel.retention_age_s * 1_000_000
+        return is_old and leader.runtime.monotonic_ms() >= self._age_due_ms
 
-    async def _from_log(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
-        place = await self._locator.of_offset(found.next)
-        place = max(place, self._view.place_of(found.next))
-        leader, seq = self._leader, place[0]
-        is_cold = leader.tail.attach(seq) is None
-        if pace and is_cold and not pace.may_read(leader.name, self.vcid, seq, leader.runs.span):
-            return
-        place = await self._fetcher.from_log(found, place, until_ms)
-        self._view.remember(found.next, place)
+    async def _apply_age(self) -> None:
+        self._age_due_ms = self._leader.runtime.monotonic_ms() + AGE_PAUSE_MS
+        await apply_age(self._leader, self.vcid)
+
+    async def _start(self) -> int:
+        await self._apply_age()
+        return (await exact_start(self._leader, self.vcid)).offset
 
     async def start_offset(self) -> int:
         """Return the first retained offset. Raises: KafkaRefusal."""
-        return await self._as_leader(self._locator.start)
+        return await self._as_leader(self._start)
 
     async def end_offset(self, *, committed: bool = False) -> int:
         """Return the high watermark or the last stable offset, after a proof of ownership [C30].
@@ -198,7 +203,7 @@ class LedPartition:
         return await self._as_leader(lambda: self._find_time(time_ms, committed=committed))
 
     async def delete_records(self, before: int) -> int:
-        """Hide the records below ``before`` and return the new log start. Raises: KafkaRefusal."""
+        """Remove the records below ``before`` and return the new log start. Raises: KafkaRefusal."""
         return await self._as_leader(lambda: self._delete_records(before))
 
     # --- internals ---
@@ -224,31 +229,19 @@ class LedPartition:
             raise refused_by(error) from error
 
     async def _find_time(self, time_ms: int, *, committed: bool) -> TimedOffset | None:
-        start = await self._locator.start()
+        leader, start = self._leader, await self._start()
         end = self._stable(start) if committed else self._view.end
-        found = Found(next=start, max_bytes=1, end=end, is_committed=committed)
-        place: Place | None = None
-        while found.next < end:
-            found.batches.clear()
-            is_in_log = found.next >= self._archived.end
-            if not is_in_log:
-                await self._archived.fill(found, time_ms=time_ms)
-                found.skip_to(await self._locator.start())
-                place = None
-            elif place is None:
-                place = await self._locator.of_time(time_ms)
-                continue
-            else:
-                place = await self._fetcher.from_log(found, place, UNBOUNDED_MS)
-            for batch in found.batches:
+        reader = OffsetReader(leader, self.vcid, start, end, committed=committed)
+        while reader.next < end:
+            for numbered in await reader.read(time_ms=time_ms):
+                batch = await self._fetcher.stored(numbered)
+                start = (await exact_start(leader, self.vcid, batch.base_offset)).offset
                 for delta, created_ms in _times_in(batch):
-                    offset = batch.base_offset + delta
-                    if created_ms >= time_ms and offset >= await self._locator.start(offset):
+                    if created_ms >= time_ms and (offset := batch.base_offset + delta) >= start:
                         return TimedOffset(
                             offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
                         )
-            if is_in_log and not found.batches:
-                break
+            await leader.runtime.sleep_ms(0)
         # A newer leader may have such a record, so prove ownership before denying it [C7].
         await self._leader.prove()
         return None
@@ -261,12 +254,7 @@ class LedPartition:
             raise KafkaRefusal(
                 Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}"
             )
-        if before <= await self._locator.start():
-            return await self._locator.start()
-        seq = await self._locator.seq_of(before)
-        meta = self._leader.sequencer.write_entry(Cut(before=seq, offset=before), vcid=self.vcid)
-        await self._leader.written(meta)
-        return await self._locator.start()
+        return await delete_below(self._leader, self.vcid, before)
 
     def _check(self) -> None:
         if self._leader.refusal is not None:

@@ -33,7 +33,7 @@ class PartitionView:
     def __init__(self, leader: PchannelLeader, vcid: int) -> None:
         self.vcid = vcid
         self.end = leader.sequencer.acked_offset(vcid)
-        self._recent: deque[tuple[int, int]] = deque(maxlen=RECENT)  # first offset, slot
+        self._recent: deque[tuple[int, int, int]] = deque(maxlen=RECENT)  # offset, slot, tick
         # Maps an offset to the place from which to scan for it.
         self._places: OrderedDict[int, Place] = OrderedDict()
         self._watchers: dict[int, Callable[[], None]] = {}
@@ -52,7 +52,7 @@ class PartitionView:
             return
         offset = meta.column.offset
         self.end = offset + delivered(meta.column.body, meta.count)
-        self._recent.append((offset, slot.number))
+        self._recent.append((offset, slot.number, meta.tick))
         self.tell()
 
     def close(self) -> None:
@@ -81,7 +81,11 @@ class PartitionView:
             return iter((recent[-1][1],))
         marks = list(recent)
         at = bisect_right(marks, offset, key=lambda mark: mark[0]) - 1
-        return iter([slot for _, slot in marks[at:]])
+        return iter([slot for _, slot, _ in marks[at:]])
+
+    def tick_before(self, offset: int) -> int:
+        """Return a tick at or below that of the message at ``offset``, or -1 if none is known."""
+        return next((tick for first, _, tick in reversed(self._recent) if first <= offset), -1)
 
     def place_of(self, offset: int) -> Place:
         """Return the place that ``remember`` stored for ``offset``, or else seq 0."""

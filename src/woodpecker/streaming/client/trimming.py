@@ -6,12 +6,10 @@ A subscription that has nothing left below the new beginning is moved there firs
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import Fenced, NotFound, OutOfRange
-from woodpecker.streaming.client.places import start_at
-from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionAdmin
+from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
 
@@ -62,21 +60,24 @@ async def trim(
 ) -> ChannelTrim:
     """Let the channel begin with the first message from ``start`` on. Raises: as ``SubscriptionAdmin``; OutOfRange."""
     cursors = await standing.states()
-    place = replace(await _place(standing, start), index=0)  # what was written as one goes as one
+    found = await _place(standing, start)
+    # A trim does not split a transaction or a Kafka batch.
+    place = replace(found, index=0)
     behind = [one for one in cursors if one.done < place and await _has_left(standing, one, place)]
     lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, place)
     held_by = None
     if hold and lagging:
         held_by = min(lagging, key=lagging.__getitem__)
         place, behind, lagging = replace(lagging[held_by], index=0), [], {}
-    gone = await _count_dropped(standing, list(lagging.values()), place, count_for_s)
+    gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s)
     if not dry_run:
         for one in cursors:
             if one.done < place and one not in behind:
                 await _move(standing, one, place)
         await standing.trim(place.seq)
     return ChannelTrim(
-        position=place,
+        # DeleteRecords may have left the start inside that batch.
+        position=max(place, await standing.first_from(BEGINNING)) if found.index else place,
         messages=gone.messages,
         bytes=gone.bytes,
         is_exact=gone.is_exact,
@@ -96,18 +97,6 @@ async def _queues_behind(standing: SubscriptionAdmin, place: Position) -> dict[s
         and one.position < place
         and (one.queue.waiting or one.queue.running or one.queue.delayed or one.queue.rejected)
     }
-
-
-async def _count_dropped(
-    standing: SubscriptionAdmin, behind: Sequence[Position], place: Position, count_for_s: float
-) -> Lag:
-    """Count the messages below ``place``, including expired ones that a subscription holds."""
-    unexpired = await standing.first_from(BEGINNING) if behind else place
-    for held in sorted(one for one in behind if one < unexpired):
-        # A subscription whose position is gone already cannot lose anything more.
-        with suppress(OutOfRange):
-            return await standing.count(start_at(held), place, ANYTHING, count_for_s)
-    return await standing.count(BEGINNING, place, ANYTHING, count_for_s)
 
 
 async def _place(standing: SubscriptionAdmin, start: Start) -> Position:

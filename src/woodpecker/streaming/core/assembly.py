@@ -148,8 +148,12 @@ class Assembly(Generic[Content]):
                 for txn in list(self._open):
                     self._drop(txn)
             case Trim(before=before) | Cut(before=before):
-                self._start = max(self._start, Position(before))
+                self.skip_below(Position(before))
         return None
+
+    def skip_below(self, position: Position) -> None:
+        """Deliver nothing below ``position`` from now on."""
+        self._start = max(self._start, position)
 
     def pass_over(self, seq: int) -> None:
         """Skip to ``seq``. The skipped batches must be of other channels, and not be Grants."""

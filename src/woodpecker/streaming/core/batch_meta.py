@@ -122,7 +122,8 @@ class Null(Struct, frozen=True, kw_only=True):
 class Records(Struct, frozen=True, kw_only=True):
     """One record batch of a Kafka producer, stored as it was sent.
 
-    It is one log entry, and holds ``count`` messages of the channel ``vcid``.
+    It is one log entry, and takes ``count`` offsets of the channel ``vcid``. A producer's batch
+    has a record for each of them, but readers also accept gaps.
     """
 
     count: int

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from woodpecker.streaming.core.archive import log_low
+from woodpecker.streaming.core.features import EXACT_STARTS
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.tables.channels import Vchannel
 
@@ -23,6 +26,17 @@ def kept_from(channels: Iterable[Vchannel], *, aged: int, tail: int) -> int:
         for one in channels
     )
     return min(wanted, default=tail)
+
+
+def start_floor(fold: Fold) -> int:
+    """Return the seq below which a log holds no message at or after a channel's start [C120]."""
+    floors = [
+        max(channel.trim_before, log_low(fold, vcid))
+        for vcid, channel in fold.vchannels.items()
+        # Below this level the fold keeps the ``low`` of a channel that has become empty.
+        if fold.features >= EXACT_STARTS or fold.offsets[vcid].start < fold.offsets[vcid].next
+    ]
+    return min(floors, default=fold.next_seq)
 
 
 def trim_point(

@@ -14,12 +14,11 @@ from dataclasses import dataclass
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.partition_ends import topic_of
-from woodpecker.streaming.node.queues.source import resolve_start
-from woodpecker.streaming.node.read.starts import start_of
+from woodpecker.streaming.node.read.locating import offset_at
 
 LOOKUP_GAP_MS = 20.0
 RETRY_MS = 60_000.0
@@ -76,10 +75,7 @@ class SubscriptionMeter:
         if _is_at_end(leader, vcid, done):
             self._located[key] = _Located(place, leader.sequencer.acked_offset(vcid), 0)
             return
-        start = Start(form=StartForm.POSITION, value=done.seq, index=done.index, low=done.low)
-        if done.seq < place[0]:
-            start = Start(form=StartForm.EARLIEST)
-        offset, _ = await resolve_start(leader, vcid, start)
+        offset = await offset_at(leader, vcid, Position(*place))
         self._located[key] = _Located(place, offset, _lag_from(leader, vcid, offset))
         await self._runtime.sleep_ms(LOOKUP_GAP_MS)
 
@@ -110,7 +106,8 @@ class SubscriptionMeter:
 
 def _place_of(leader: PchannelLeader, vcid: int, done: Position) -> _Place:
     """Return the place of the first message that is neither acknowledged nor expired."""
-    return max((done.seq, done.index), (start_of(leader, vcid), 0))
+    first = max(done, leader.starts.durable(vcid).position)
+    return first.seq, first.index
 
 
 def _is_at_end(leader: PchannelLeader, vcid: int, done: Position) -> bool:

@@ -44,9 +44,12 @@ from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.cursor_positions import CursorPositions
+from woodpecker.streaming.node.read.cursors import reload_positions
 from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
+from woodpecker.streaming.node.read.known_starts import KnownStarts
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
@@ -130,10 +133,8 @@ class PchannelLeader:
         settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
         self.name, self.term = name, term
-        self.log, self.history = log, history
-        self.writer = writer
-        self.runtime = runtime
-        self.settings = settings
+        self.log, self.writer, self.history = log, writer, history
+        self.runtime, self.settings = runtime, settings
         self.earliest = earliest
         self.index = index
         self.context = context
@@ -155,8 +156,14 @@ class PchannelLeader:
         self.slices = Slices(self.archive, fold, runtime, budget, self.prove, self.counts.corrupt)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
-        self.holds = HoldChanges()
+        self.starts = KnownStarts(
+            self.sequencer,
+            log_earliest=lambda: self.earliest,
+            write=lambda record, vcid: self.write_record(record, vcid=vcid),
+        )
+        self.ages = Ages(self.sequencer, context.records)
         self.cursor_positions, self.name_locks = CursorPositions(), NameLocks()
+        self.holds = HoldChanges(self.cursor_positions, lambda: reload_positions(self))
         self.listeners = TailListeners()
         self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()
@@ -520,6 +527,8 @@ class PchannelLeader:
         body = piece.meta.column.body
         if isinstance(body, Data):
             self._steps = self._first_steps  # no longer idle
+            if body.txn >= 0:
+                self.isolation.note_write(piece.meta)
             if body.commit:
                 self.counts.add(Counter.STREAM_TXN_COMMITTED)
             elif body.abort:
@@ -528,6 +537,7 @@ class PchannelLeader:
             self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
         elif type(body) is not Records:
             self.isolation.acknowledged(piece.meta)
+            self.starts.acknowledged(piece.meta)
         self.listeners.show(self.tail.append(piece))
 
     def _settled(self) -> None:

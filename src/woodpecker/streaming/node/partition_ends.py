@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.access import possible_topic
-from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.requests import ListEnds, PartitionEnds
 
@@ -27,14 +26,7 @@ async def list_ends(leader: PchannelLeader, request: ListEnds) -> PartitionEnds:
     return PartitionEnds(
         vcids=vcids,
         topics=[topic_of(fold.vchannels[vcid].name) for vcid in vcids],
-        starts=[_start_of(fold, vcid) for vcid in vcids],
+        starts=[leader.starts.durable(vcid).offset for vcid in vcids],
         ends=[fold.offsets[vcid].next for vcid in vcids],
         more=len(following) > len(vcids),
     )
-
-
-def _start_of(fold: Fold, vcid: int) -> int:
-    """Return the first offset that is kept, as far as the fold knows it without a read."""
-    archive = fold.archives.of(vcid)
-    archived = archive.slices[0].first_offset if archive.slices else archive.end_offset
-    return max(fold.offsets[vcid].start, archived)

@@ -11,7 +11,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep, Trim
 from woodpecker.streaming.core.expiry import occupied_bytes
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.orders import (
@@ -30,6 +30,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 
@@ -138,6 +139,9 @@ async def append_control(
     if isinstance(judged, Written):
         place = judged.place
         await leader.settled()
+    elif isinstance(judged.body, Trim):
+        await trim(leader, request.vcid, judged.body.before)
+        return requests.ControlWritten(position=leader.position)
     else:
         payload = b"" if request.kind == "vc-policy" else request.payload
         meta = await _written(leader, judged, payload)

@@ -30,15 +30,18 @@ async def subscribe(member):
 async def test_a_subscription_that_is_created_while_a_cut_is_decided_holds_its_messages(
     is_copied, monkeypatch
 ):
-    read, created = Starts._held_seqs, []
+    read, created = Starts.checked, []
 
-    async def read_and_subscribe(starts):
-        held = await read(starts)
+    async def read_and_subscribe(*arguments):
+        # A round decides before it writes its slices. Dropping slices decides after its last await.
+        if is_copied and not created:
+            created.append(await subscribe(member))
+        held = await read(*arguments)
         if not created:
             created.append(await subscribe(member))
         return held
 
-    monkeypatch.setattr(Starts, "_held_seqs", read_and_subscribe)
+    monkeypatch.setattr(Starts, "checked", read_and_subscribe)
     async with shared_log(archive_slice_bytes=1) as (_, member, producing):
         for _ in range(4):
             await producing.put(bytes(70_000))

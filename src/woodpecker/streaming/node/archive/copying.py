@@ -6,6 +6,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
 
+from woodpecker.codec.kafka_records import record_count
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
 from woodpecker.streaming.core.assembly import Assembly
@@ -102,8 +103,9 @@ def entry_of(batch: LogBatch, offset: int) -> Entry | None:
     meta = batch.meta
     column, body = meta.column, meta.column.body
     if isinstance(body, Records):
+        count = record_count(batch.messages.payloads[0]) if batch.has_gaps else body.count
         return Entry(
-            KAFKA, offset, body.count, body.count, meta.seq, meta.tick, column.low, column.term,
+            KAFKA, offset, body.count, count, meta.seq, meta.tick, column.low, column.term,
             body.newest_ms, body.size_bytes, batch.messages.payloads,
         )  # fmt: skip
     if isinstance(body, Data | Broadcast):

@@ -10,18 +10,20 @@ from dataclasses import dataclass, field
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive import MOST_SLICES
 from woodpecker.streaming.core.archive_records import Extension, Slice
-from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data
-from woodpecker.streaming.core.expiry import Expiry, limits_of
+from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data, ExactCut
+from woodpecker.streaming.core.expiry import Expiry, limits_of, removed_end_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
 from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.start import at_level, moves_start
 from woodpecker.streaming.node.archive import copying
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.offset_reader import NumberedBatch, has_messages
 
 # A round that finds little to copy ends after reading this many times the size of an object.
 READ_OBJECTS = 16
@@ -98,9 +100,8 @@ class Round:
     async def run(self) -> int:
         """Copy and record, and return the seq that was reached.
 
-        Raises: WoodpeckerError: try again later.
+        Raises: Refused, WoodpeckerError: try again later.
         """
-        self._starts.forget_holds()
         await self._choose_channels()
         if not self._channels:
             return self._goal.seq
@@ -229,8 +230,7 @@ class Round:
         offset = channel.offset
         channel.offset += count
         # What has expired precedes what has not, so the check ends with the first copied batch.
-        if not channel.writers and await self._has_expired(channel, meta.end, meta.last_tick):
-            channel.cut = Cut(before=meta.end, offset=channel.offset)
+        if not channel.writers and await self._skip_if_expired(channel, batch, offset):
             return
         # Below the limit no transaction is open, so such a batch is aborted or below the start.
         if self._leader.isolation.visibility(meta) is not Visibility.COMMITTED:
@@ -242,15 +242,33 @@ class Round:
         if entry is not None:
             await self._add(channel, entry)
 
-    async def _has_expired(self, channel: _Channel, end_seq: int, last_tick: int) -> bool:
-        known = self._fold.vchannels.get(channel.vcid)
-        if known is None or end_seq <= known.trim_before:
+    async def _skip_if_expired(self, channel: _Channel, batch: LogBatch, offset: int) -> bool:
+        """Return whether a batch is removed or has expired, and extend the channel's cut if so."""
+        meta, vcid = batch.meta, channel.vcid
+        if vcid not in self._fold.vchannels:
             return True
-        if not channel.is_checked and channel.expiry.covers(end_seq, last_tick, channel.offset):
+        start = self._leader.starts.sequenced(vcid)
+        is_removed = meta.end <= start.position.seq or channel.offset <= start.offset
+        if is_removed and start.is_exact:
+            return True
+        end = start.removed_end.seq, start.removed_end.index
+        if has_messages(self._leader, meta, committed=True):
+            last = NumberedBatch(offset, channel.offset, batch).position_at(channel.offset - 1)
+            end = last.seq, last.index + 1
+        elif channel.cut is not None and moves_start(self._fold, vcid, channel.cut):
+            end = max(end, removed_end_of(channel.cut))
+        cut = ExactCut(before=meta.end, offset=channel.offset, removed_end=end)
+        if not is_removed and not await self._has_expired(channel, cut, meta.last_tick):
+            return False
+        channel.cut = cut
+        return True
+
+    async def _has_expired(self, channel: _Channel, cut: ExactCut, last_tick: int) -> bool:
+        if not channel.is_checked and channel.expiry.covers(cut, last_tick):
             channel.expiry = await self._starts.checked(channel.vcid, channel.expiry)
             channel.is_checked = True
             self._pace.start()
-        return channel.expiry.covers(end_seq, last_tick, channel.offset)
+        return channel.expiry.covers(at_level(cut, self._fold.features), last_tick)
 
     async def _add(self, channel: _Channel, entry: Entry) -> None:
         writers = channel.writers
@@ -299,10 +317,12 @@ class Round:
             if end_seq <= channel.begin and channel.cut is None:
                 continue
             if channel.cut is not None:
-                if channel.is_checked and self._starts.passes_new_hold(vcid, channel.cut):
+                if channel.is_checked and self._starts.passes_new_hold(
+                    vcid, channel.cut, channel.expiry
+                ):
                     self._starts.spared.add(vcid)
                     continue
-                self._starts.raise_to(vcid, channel.cut)
+                self._leader.starts.move(vcid, channel.cut)
             end_seq = max(end_seq, channel.begin)
             changes.append(
                 Extension(vcid, channel.from_seq, end_seq, channel.offset, low, channel.slices)

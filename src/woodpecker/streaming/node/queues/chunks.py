@@ -43,7 +43,7 @@ class Chunk:
         self.offset, self.term, self.seq = source.offset, source.term, seq
         self.record_batch: bytes | memoryview | None = None
         if isinstance(source, Entry):
-            self.end = source.end_offset
+            self.end, has_gaps = source.end_offset, source.messages < source.span
             self.size_bytes = source.size_bytes + ENTRY_OVERHEAD_BYTES * len(source.payloads)
             if source.kind == KAFKA:
                 self.record_batch = source.payloads[0]
@@ -51,13 +51,14 @@ class Chunk:
             self.end = source.offset + source.count
             batches = [piece.content for piece in source.pieces if piece.content is not None]
             self.size_bytes = sum([batch.size_bytes for batch in batches])
+            has_gaps = batches[0].has_gaps
             if isinstance(batches[0].meta.column.body, Records):
                 self.record_batch = batches[0].messages.payloads[0]
         self.present: Ranges = ((self.offset, self.end),)
         self._source = source
         self._whole: OutgoingBatch | None = None
         self._offsets: Sequence[int] = ()
-        if isinstance(source, Entry) and source.messages < source.span:
+        if has_gaps:
             self.unpack()
 
     def unpack(self) -> OutgoingBatch:

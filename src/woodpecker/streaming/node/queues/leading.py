@@ -7,13 +7,11 @@ from typing import Protocol
 
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.serving import Serving
-from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 
 
 class Leading(Serving, Protocol):
     """The part of ``PchannelLeader`` that queues depend on."""
 
-    index: OffsetIndex
     listeners: TailListeners
 
 

@@ -32,12 +32,11 @@ from woodpecker.streaming.node.queues.chunks import Chunk, Handout
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
-from woodpecker.streaming.node.queues.source import read_stretch, resolve_start, seq_of
+from woodpecker.streaming.node.queues.source import read_stretch, resolve_start
 from woodpecker.streaming.node.queues.starting import (
     as_refusals,
     check_settings,
     invalid,
-    write_holding,
 )
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -186,13 +185,8 @@ class Queue:
             )
             raise invalid(text)
         if settings != old:
-            seq = None
-            if settings.holds and not old.holds:
-                with as_refusals():
-                    seq = await seq_of(self._leader, self.vcid, self.describe().first)
-                self._check()
             record = ConfigureQueue(channel=self.vcid, name=self.name, settings=settings)
-            write_holding(self._leader, record, seq)
+            self._leader.write_record(record)
             self.state.settings = settings
             self._drop_payloads()
             self.wake()
@@ -206,10 +200,10 @@ class Queue:
         self._check()
         leader = self._leader
         with as_refusals():
-            first, seq = await resolve_start(leader, self.vcid, start)
+            first = await resolve_start(leader, self.vcid, start)
         self._check()
         record = StartQueue(channel=self.vcid, name=self.name, settings=self.settings, first=first)
-        write_holding(leader, record, seq)
+        leader.write_record(record)
         old, self.state = self.state, Deliveries(leader.sequencer.fold.queues[self.vcid, self.name])
         for number, worker in self._workers.items():
             self.state.attach(number, old.terms[number])

@@ -26,7 +26,6 @@ from woodpecker.streaming.node.queues.starting import (
     as_refusals,
     check_settings,
     invalid,
-    write_holding,
 )
 from woodpecker.streaming.node.read.cursors import has_cursor
 from woodpecker.streaming.node.read.starts import channel_of
@@ -118,7 +117,7 @@ class Queues:
                 "use another name, or delete it with "
                 f"`woodpecker subscription delete CHANNEL {shlex.quote(name)}`"
             )
-        first, seq = await resolve_start(leader, vcid, start)
+        first = await resolve_start(leader, vcid, start)
         await channel_of(leader, vcid)
         # Another request may have created it meanwhile, and must not see it reset.
         if (vcid, name) in leader.sequencer.fold.queues:
@@ -129,7 +128,7 @@ class Queues:
                 "delete unused ones with `woodpecker subscription delete`"
             )
         record = StartQueue(channel=vcid, name=name, settings=settings, first=first)
-        write_holding(leader, record, seq)
+        leader.write_record(record)
 
     def find(self, vcid: int, name: str) -> Queue | None:
         """Return a queue if this leader knows it. Its creation may not be durable yet."""
@@ -163,7 +162,6 @@ class Queues:
         is_there = key in leader.sequencer.fold.queues
         if is_there:
             leader.write_record(DeleteQueue(channel=vcid, name=name))
-            leader.holds.changed.add(vcid)
             self._inherited_ends.pop(key, None)
             if key in self._running:
                 self._running[key].end(_not_found(vcid, name))

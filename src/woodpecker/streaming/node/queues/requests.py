@@ -20,8 +20,8 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters
 from woodpecker.streaming.node.queues.queue import Queue
-from woodpecker.streaming.node.queues.source import seq_of
-from woodpecker.streaming.node.read.starts import channel_of, stable_position, start_of
+from woodpecker.streaming.node.read.locating import position_at
+from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.requests import (
     ChangeQueue,
     CreateQueue,
@@ -149,8 +149,7 @@ class QueueRequests:
         if not handouts and reached < end:
             handouts, reached = await queue.read(reached, end)
         if not handouts:
-            seq = await seq_of(leader, queue.vcid, reached)
-            return Position(max(seq, start_of(leader, queue.vcid)), term=leader.term)
+            return replace(await position_at(leader, queue.vcid, reached), term=leader.term)
         found = handouts[0].outgoing()
         index = found.indexes[0] if found.indexes else 0
         return Position(found.seqs[0], index, found.ticks[0], found.low, leader.term)

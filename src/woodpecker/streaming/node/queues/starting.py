@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.queue_records import (
-    ConfigureQueue,
     QueueSettings,
-    StartQueue,
     settings_problem,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.refusals import refusal_from
 
 
@@ -35,11 +32,3 @@ def check_settings(settings: QueueSettings) -> None:
     """Raise Refused unless the settings are valid."""
     if problem := settings_problem(settings):
         raise invalid(problem)
-
-
-def write_holding(leader: Leading, record: StartQueue | ConfigureQueue, seq: int | None) -> None:
-    """Write a record, and tell retention if the queue now needs the channel from ``seq`` on [C22]."""
-    seq = seq if record.settings.holds else None
-    with nullcontext() if seq is None else leader.holds.placing(record.channel, seq):
-        leader.write_record(record)
-    leader.holds.changed.add(record.channel)

@@ -1,4 +1,4 @@
-"""Reads one channel out of its pchannel, for native consumers and for Kafka's Fetch.
+"""Reads one channel out of its pchannel, by position. ``offset_reader.py`` builds on this.
 
 Recent batches come from the tail buffer, older ones from the log, and everything below the end of the
 channel's archive from its slices. This module chooses the source, skips other channels, and
@@ -14,16 +14,15 @@ from msgspec import structs
 
 from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.streaming.codec.slices import Entry
-from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.archive_search import Wanted, read_low
 from woodpecker.streaming.core.assembly import Assembly, Delivery, plain_delivery
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.start import channel_in, out_of_range
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.read.runs import Run
-from woodpecker.streaming.node.read.starts import out_of_range
 from woodpecker.streaming.node.read.tail import Content
 from woodpecker.streaming.node.serving import Serving
 
@@ -46,6 +45,7 @@ class ChannelReader:
         assembly: Holds the open transactions and the seq of the next batch.
         slot: The number of the next slot in the tail buffer, or None if the log must be read.
         is_at_tail: Whether the reader has reached the end of the tail buffer.
+        follows_start: Whether it wants the first message that is kept, whichever that is by now.
     """
 
     def __init__(
@@ -56,6 +56,7 @@ class ChannelReader:
         )
         self.slot: int | None = None
         self.is_at_tail = False
+        self.follows_start = False
         self._serving = serving
         self._vcid = vcid
         self._newest: BatchMeta | None = None
@@ -140,33 +141,50 @@ class ChannelReader:
         """
         sequencer, position = self._serving.sequencer, self.assembly.next
         entries = (await self._serving.slices.block(self._vcid, Wanted(seq=position.seq))).entries
-        channel = sequencer.fold.vchannels.get(self._vcid)
+        if await self.skip_removed():
+            return ()
         archive = sequencer.fold.archives.of(self._vcid)
-        if channel is None:
-            raise Refused(gone(self._vcid))
-        following = entries[0].offset if entries else archive.end_offset
-        is_continuous = following <= self._next_offset or (
-            bool(entries) and entries[0].seq <= position.seq
-        )
-        if position.seq < channel.trim_before and not is_continuous:
-            # Above the start, missing messages are gaps. Below it, they may have been dropped [C32].
-            raise Refused(out_of_range(channel, position.seq, channel.trim_before))
         if not entries:
             low = read_low(sequencer.fold, self._vcid, sequencer.low)
             self._move_to(Position(archive.end_seq), low)
         return entries
 
+    async def skip_removed(self) -> bool:
+        """Move on to the channel's start if that has passed the reader, and return whether it has.
+
+        Above the start, missing messages are gaps. Below it, they may have been removed [C32].
+
+        Raises:
+            Refused: OUT_OF_RANGE if the reader has missed a message [C122]; GONE; MOVED.
+        """
+        serving, position = self._serving, self.assembly.next
+        start = serving.starts.sequenced(self._vcid)
+        if position >= start.position:
+            return False
+        if serving.starts.is_moving(self._vcid):
+            await serving.settled()
+        has_all = start.is_exact and self._next_offset >= start.offset
+        if start.is_missed_from(position) and not (has_all or self.follows_start):
+            channel = channel_in(serving.sequencer.fold, self._vcid)
+            raise Refused(out_of_range(channel, position.seq, start.position.seq))
+        self.assembly.skip_below(start.position)
+        return True
+
     def take(self, entry: Entry) -> Position:
         """Move past the next entry of the slices, and return the position from which it is due."""
+        if self.follows_start:
+            self._follow_start()
         start = self.assembly.next
-        self._move_to(Position(entry.end_seq), entry.low)
+        self._move_to(max(start, Position(entry.end_seq)), entry.low)
         self._passed_tick, self._next_offset = entry.last_tick, entry.end_offset
         return start
 
-    def skip_unneeded(self) -> bool:
+    async def skip_unneeded(self) -> bool:
         """Skip the part of the log in which the channel has nothing, and return whether there is one.
 
         That part may be trimmed already [C57]. The reader must not be in the archive.
+
+        Raises: the errors of ``skip_removed``.
         """
         sequencer = self._serving.sequencer
         if self._vcid not in sequencer.fold.vchannels:
@@ -174,8 +192,13 @@ class ChannelReader:
         low = read_low(sequencer.fold, self._vcid, sequencer.low)
         if low <= self.assembly.next_seq:
             return False
-        self._move_to(self.assembly.next, low)
+        if not await self.skip_removed():
+            self._move_to(self.assembly.next, low)
         return True
+
+    def _follow_start(self) -> None:
+        if self._vcid in self._serving.sequencer.fold.vchannels:
+            self.assembly.skip_below(self._serving.starts.durable(self._vcid).position)
 
     def _move_to(self, start: Position, read_from: int) -> None:
         most_bytes = self._serving.settings.assembly_bytes
@@ -189,14 +212,21 @@ class ChannelReader:
         This is for callers that pick single batches. The reader may already have moved past them,
         so they cannot be given to ``feed``. The slices are not used.
         """
-        while self.assembly.next_seq < self._serving.sequencer.acked:
-            if self._attach():
-                yield (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
-            else:
-                yield list(await self.from_log())
+        while (batches := await self.next_batches()) is not None:
+            yield batches
+
+    async def next_batches(self) -> Iterable[LogBatch] | None:
+        """Return what ``scan`` would yield next, or None at the tail."""
+        if self.assembly.next_seq >= self._serving.sequencer.acked:
+            return None
+        if self._attach():
+            return (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
+        return await self.from_log()
 
     def feed(self, batch: LogBatch) -> Delivery[LogBatch] | None:
         """Take in the next batch and return what it makes deliverable. Raises: Corrupt."""
+        if self.follows_start:
+            self._follow_start()
         self.assembly.pass_over(batch.meta.seq)
         delivery = self.assembly.feed(batch.meta, batch)
         self._newest = batch.meta

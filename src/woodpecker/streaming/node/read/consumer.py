@@ -27,6 +27,7 @@ from woodpecker.streaming.core.assembly import Delivery
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
 from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.start import out_of_range
 from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.node.outbox import Outbox
@@ -39,7 +40,7 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     outgoing_of_entry,
     passes,
 )
-from woodpecker.streaming.node.read.starts import Begin, out_of_range
+from woodpecker.streaming.node.read.starts import FROM_FIRST_KEPT, Begin
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
 
@@ -84,10 +85,14 @@ class ServedConsumer:
         self._reader = ChannelReader(serving, wish.vcid, begin.read_from, begin.position)
         # Ephemeral messages in earlier slots were sent before this consumer connected.
         self._first_live_slot = serving.tail.next_number
+        # Retention may move the start again before the first message has been read.
+        self._reader.follows_start = wish.start.form in FROM_FIRST_KEPT
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
         # The batch of an open transaction before which the consumer has paused.
         self._paused_at: BatchMeta | None = None
+        # True if the archive or the channel's start has passed the next transactional batch.
+        self._is_passed = False
         # True while the batches of a large transaction are being read again.
         self._is_completing = False
         self._task: asyncio.Task[None] | None = None
@@ -241,17 +246,8 @@ class ServedConsumer:
         self._after_taking()
         if visibility is Visibility.OPEN:
             self._paused_at = meta
-        elif visibility is Visibility.PASSED:
-            self._refuse_if_gone(meta.seq)
+        self._is_passed = visibility is Visibility.PASSED
         return visibility
-
-    def _refuse_if_gone(self, seq: int) -> None:
-        """End the consumer if the batch at ``seq`` was not archived, but deleted or trimmed."""
-        channel = self._serving.sequencer.fold.vchannels.get(self.vcid)
-        if channel is None:
-            self.refuse(gone(self.vcid))
-        elif seq < channel.trim_before:
-            self.refuse(out_of_range(channel, seq, channel.trim_before))
 
     # --- sending ---
 
@@ -315,6 +311,8 @@ class ServedConsumer:
         """Send held messages as far as the credit allows. Return whether more can be taken in."""
         if self._held is None:
             return True
+        if not self._reader.is_at_tail and self._refuse_if_removed(self._held):
+            return False
         fits, self._held = self._held.split(self._credit)
         if fits is not None:
             self._put(fits)
@@ -327,7 +325,17 @@ class ServedConsumer:
             return not self.is_ended
         return False
 
+    def _refuse_if_removed(self, outgoing: OutgoingBatch) -> bool:
+        """End the consumer if the channel's start has passed its next message [C120]."""
+        channel, seq = self._serving.sequencer.fold.vchannels.get(self.vcid), outgoing.seqs[0]
+        if channel is not None and seq <= channel.trim_before:
+            first = self._serving.starts.durable(self.vcid).position
+            if Position(seq, outgoing.indexes[0] if outgoing.indexes else 0) < first:
+                self.refuse(out_of_range(channel, seq, first.seq))
+        return self.is_ended
+
     def _put(self, outgoing: OutgoingBatch) -> None:
+        self._reader.follows_start = False
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
         self._serving.counts.delivered(self.vcid, outgoing.count)
@@ -362,12 +370,12 @@ class ServedConsumer:
         try:
             if delivery is not None:
                 await self._complete(delivery)
-            while await self._sent_all() and not reader.attach():
+            while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
                 await self._outbox.wait_below(OUTBOX_BYTES)
                 if reader.is_in_archive:
                     await self._send_block()
-                elif not reader.skip_unneeded():
+                elif not await reader.skip_unneeded():
                     for batch in await reader.from_log():
                         if not await self._take_read(batch):
                             break
@@ -376,11 +384,18 @@ class ServedConsumer:
             self._is_completing = False
             refusal = self._serving.trimmed(reader.assembly.next_seq, error)
             # The log was trimmed under the reader, which loses nothing if the archive has it [C57].
-            if reader.is_in_archive or reader.skip_unneeded():
+            if reader.is_in_archive or await reader.skip_unneeded():
                 return False
             is_there = self.vcid in self._serving.sequencer.fold.vchannels
             self.refuse(refusal if is_there else gone(self.vcid))
         return True
+
+    async def _attach(self) -> bool:
+        """Attach to the tail buffer if possible. Raises: Refused: the next batch was removed."""
+        if self._is_passed:
+            self._is_passed = False
+            await self._reader.skip_removed()
+        return self._reader.attach()
 
     async def _send_block(self) -> None:
         """Send the next block of the archive, as credit comes in."""

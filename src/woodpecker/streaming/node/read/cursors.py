@@ -137,8 +137,6 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
     finally:
         serving.cursor_positions.changes += 1
     serving.cursor_positions.put((request.vcid, request.cursor), None)
-    if request.vcid in serving.sequencer.fold.vchannels:
-        serving.holds.changed.add(request.vcid)
     return requests.Done()
 
 
@@ -184,7 +182,6 @@ async def _write(serving: Serving, request: _Named, cursor: Cursor, wanted: Curs
     except Conflict:
         return False
     finally:
-        serving.holds.changed.add(request.vcid)
         serving.cursor_positions.changes += 1
     serving.cursor_positions.put((request.vcid, request.cursor), wanted.done)
     return True

@@ -1,27 +1,35 @@
-"""Tells whoever raises a channel's start what its subscriptions have done since they were read."""
+"""Tells whoever moves a channel's start how far its subscriptions have come [C22]."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
-from woodpecker.streaming.core.expiry import NOT_HELD
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.cursor_positions import CursorPositions
 
 
 class HoldChanges:
-    """The changes to subscriptions that went through one leader since ``clear`` was called.
+    """Knows the subscriptions of one leader, including those that are being created or reset.
 
-    Reading the subscriptions and raising a start are separate steps. A subscription that is created
-    or reset between them must still hold its messages [C22].
-
-    Attributes:
-        changed: the vcids of the channels in which a subscription was written or deleted.
+    Args:
+        reload: reads the stored subscriptions into ``positions``.
     """
 
-    def __init__(self) -> None:
-        self.changed: set[int] = set()
+    def __init__(self, positions: CursorPositions, reload: Callable[[], Awaitable[object]]) -> None:
+        self._positions = positions
+        self._reload = reload
+        self._loading = asyncio.Lock()
+        self._is_loaded = False
         self._placing: list[tuple[int, int]] = []  # the vcid and seq of each unfinished write
-        self._placed: dict[int, int] = {}
+
+    async def load(self) -> None:
+        """Read the subscriptions, unless they are known. Raises: WoodpeckerError."""
+        async with self._loading:
+            if not self._is_loaded:
+                await self._reload()
+                self._is_loaded = True
 
     @contextmanager
     def placing(self, vcid: int, seq: int) -> Iterator[None]:
@@ -29,21 +37,15 @@ class HoldChanges:
         self._placing.append((vcid, seq))
         try:
             yield
+        except BaseException:
+            # The write may have succeeded all the same.
+            self._is_loaded = False
+            raise
         finally:
             self._placing.remove((vcid, seq))
-            self._placed[vcid] = min(seq, self._placed.get(vcid, NOT_HELD))
 
-    def lowest(self, vcid: int) -> int:
-        """Return the lowest seq at which a subscription of the channel was or is being placed."""
-        unfinished = [seq for other, seq in self._placing if other == vcid]
-        return min([self._placed.get(vcid, NOT_HELD), *unfinished])
-
-    @property
-    def lowest_unfinished(self) -> int:
-        """The lowest seq at which a subscription of any channel is being placed right now."""
-        return min([NOT_HELD, *(seq for _, seq in self._placing)])
-
-    def clear(self) -> None:
-        """Forget the finished changes. Call this right before the subscriptions are read."""
-        self.changed.clear()
-        self._placed.clear()
+    def lowest(self, vcid: int) -> Position | None:
+        """Return the lowest position of a channel's subscriptions."""
+        stored = [done for key, done in self._positions.done.items() if key[0] == vcid]
+        unfinished = [Position(seq) for other, seq in self._placing if other == vcid]
+        return min([*stored, *unfinished], default=None)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from woodpecker import Batch
+from woodpecker.codec.kafka_records import record_count
 from woodpecker.streaming.codec.column import decode_column, split_headers
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.values import Properties
@@ -46,6 +47,14 @@ class LogBatch:
         """Return a copy with ``offset`` set, for a batch written before offsets were counted."""
         column = structs.replace(self.meta.column, offset=offset)
         return LogBatch(structs.replace(self.meta, column=column), self.size_bytes, self.messages)
+
+    @property
+    def has_gaps(self) -> bool:
+        """Whether it is a Kafka batch with fewer records than offsets, as compaction leaves it."""
+        body = self.meta.column.body
+        return (
+            isinstance(body, Records) and 0 < record_count(self.messages.payloads[0]) < body.count
+        )
 
     @property
     def messages(self) -> Messages:

@@ -6,7 +6,7 @@ of them must be selected.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import accumulate, repeat
@@ -26,7 +26,7 @@ from woodpecker.streaming.node.read.log_batch import (
     size_of,
     size_of_pairs,
 )
-from woodpecker.streaming.unpacking import indexed, unpacked
+from woodpecker.streaming.unpacking import indexed
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
@@ -133,7 +133,10 @@ def outgoing_of(
         packed = _packed(delivery)
         if packed is not None:
             return packed
-    return _selected(whole_of(delivery), delivery.skip, where, stop)
+    whole, skip = whole_of(delivery), delivery.skip
+    if skip and whole.indexes:
+        skip = bisect_left(whole.indexes, skip)
+    return _selected(whole, skip, where, stop)
 
 
 def outgoing_of_entry(
@@ -216,9 +219,11 @@ def _selected(whole: OutgoingBatch, skip: int, where: Where, stop: Stop) -> Outg
 
 
 def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
-    """Return a Kafka record batch as it is stored, or None if the delivery is not one."""
+    """Return a Kafka record batch as it is stored, or None unless it is one without gaps."""
     (piece, *_) = delivery.pieces
     if not isinstance(piece.meta.column.body, Records) or piece.content is None:
+        return None
+    if piece.content.has_gaps:
         return None
     return OutgoingBatch(
         seqs=[delivery.seq],
@@ -251,8 +256,9 @@ def _costs(messages: Messages) -> Iterator[int]:
 def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     """Return all messages of a delivery, unfiltered."""
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
+    indexes: Sequence[int] = ()
     if isinstance(delivery.pieces[0].meta.column.body, Records):
-        messages = unpacked(contents[0].messages.payloads[0])
+        messages, indexes = indexed(contents[0].messages.payloads[0])
         cost_bytes = cost_of(messages)
     elif len(contents) == 1 and not delivery.is_joined:
         messages, cost_bytes = contents[0].messages, contents[0].size_bytes
@@ -262,16 +268,16 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
             messages = replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
     count, is_txn = len(messages), delivery.is_txn
-    seq, tick = delivery.seq, delivery.tick
+    seq, tick, indexes = delivery.seq, delivery.tick, indexes or range(count)
     return OutgoingBatch(
         seqs=[seq] * count if is_txn else range(seq, seq + count),
-        indexes=range(count) if is_txn and count > 1 else (),
+        indexes=indexes if is_txn and indexes[-1] else (),
         ticks=[tick] * count if is_txn else range(tick, tick + count),
         messages=messages,
         cost_bytes=cost_bytes,
         low=delivery.low,
         term=delivery.term,
-        offset=delivery.offset,
+        offset=delivery.offset + indexes[0],
     )
 
 

@@ -1,28 +1,28 @@
 """Resolves a consumer's requested start into a position and the seq at which to begin reading.
 
-A start that was trimmed is refused with the earliest seq, never skipped silently [C32].
+A reader whose next message was removed is refused, so that none is skipped silently [C32].
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
 
 from woodpecker.errors import OutOfRange
-from woodpecker.streaming.codec.slices import PLAIN
 from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.core.archive_search import Wanted, first_seq, read_low
+from woodpecker.streaming.core.archive_search import read_low
 from woodpecker.streaming.core.assembly import read_from
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.node.read.locating import channel_seq_at, low_at
+from woodpecker.streaming.node.read.moving_starts import apply_age, exact_start
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.serving import Serving
 
 # These forms ask for the first position that still exists, so a trim is no error for them.
-_BY_SEARCH = (StartForm.EARLIEST, StartForm.LATEST, StartForm.TICK, StartForm.TIME)
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+FROM_FIRST_KEPT = (StartForm.EARLIEST, StartForm.TICK, StartForm.TIME)
+_BY_SEARCH = (*FROM_FIRST_KEPT, StartForm.LATEST)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +67,7 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
                 f"that position belongs to term {start.term}, but this leader has term {place.term}"
             )
         )
-    position = await _position_of(place, vcid, start, start_of(place, vcid))
+    position = await _position_of(place, vcid, start)
     acked = place.sequencer.acked
     if position.seq > acked:
         # A replaced leader must not report that a seq is beyond the tail.
@@ -78,11 +78,12 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
             text += "start at or before the tail, or at 'latest'"
             raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
     channel = await channel_of(place, vcid)
-    earliest = start_of(place, vcid)
-    if position.seq < earliest and position.seq != acked:
-        if start.form not in _BY_SEARCH:
+    kept = await _start_for(place, vcid, position)
+    acked, earliest = place.sequencer.acked, kept.position.seq
+    if position < kept.position and position.seq != acked:
+        if _is_missed(kept, start.form, position):
             raise Refused(out_of_range(channel, position.seq, earliest))
-        position = Position(min(earliest, acked))
+        position = min(kept.position, Position(acked))
     known = place.earliest
     try:
         low = await _low_in_log(place, vcid, position, acked)
@@ -107,9 +108,26 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
     return Begin(position=position, read_from=first)
 
 
-def start_of(place: Serving, vcid: int) -> int:
-    """Return the seq at which a channel begins, which may be far below its log's first [C57]."""
-    return first_seq(place.sequencer.fold, vcid, place.sequencer.low, place.earliest)
+async def _start_for(place: Serving, vcid: int, position: Position) -> ChannelStart:
+    """Return the channel's start, which is durable and exact if that matters for ``position``."""
+    while True:
+        first = place.starts.sequenced(vcid)
+        if position < first.position and place.starts.is_moving(vcid):
+            await place.settled()
+        elif first.is_exact or not first.offset or position.seq >= place.sequencer.acked:
+            return first
+        else:
+            slices = place.sequencer.fold.archives.of(vcid).slices
+            if slices and position.seq >= slices[0].end_seq:
+                return first
+            await exact_start(place, vcid)
+
+
+def _is_missed(first: ChannelStart, form: StartForm, position: Position) -> bool:
+    """Return whether a reader has asked for a message that was removed [C122]."""
+    # ``OutOfRange.earliest`` is a bare seq, and must be a valid start even inside a batch.
+    is_earliest = form is StartForm.SEQ and position == Position(first.position.seq)
+    return form not in _BY_SEARCH and not is_earliest and first.is_missed_from(position)
 
 
 async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int) -> int | None:
@@ -125,17 +143,11 @@ async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int)
     return max(needed, await _low_of(place, position, acked))
 
 
-def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
-    """Build the refusal for a start at ``seq`` that was trimmed."""
-    text = f"channel {channel.name!r}: what begins at seq {seq} was trimmed; the earliest is {earliest}"
-    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
-
-
-async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -> Position:
-    channel = await channel_of(place, vcid)
+async def _position_of(place: Serving, vcid: int, start: Start) -> Position:
     match start.form:
         case StartForm.EARLIEST:
-            return Position(max(earliest, await _kept_from(place, vcid, channel)))
+            await apply_age(place, vcid)
+            return Position(0)
         case StartForm.LATEST:
             tail = Position(place.sequencer.acked, low=place.sequencer.low)
             tail = await stable_position(place, vcid) or tail
@@ -147,12 +159,13 @@ async def _position_of(place: Serving, vcid: int, start: Start, earliest: int) -
         case StartForm.AFTER:
             return Position(start.value, start.index, low=start.low).after()
         case StartForm.TICK | StartForm.TIME:
+            await apply_age(place, vcid)
             acked = place.sequencer.acked
             seq = await channel_seq_at(place, vcid, start.value)
             # Nothing here is that recent, but a newer leader may have such messages.
             if seq == acked:
                 await place.prove()
-            return Position(max(seq, earliest))
+            return Position(seq)
 
 
 async def stable_position(place: Serving, vcid: int) -> Position | None:
@@ -168,67 +181,6 @@ async def stable_position(place: Serving, vcid: int) -> Position | None:
     return Position(seq, low=await _low_of(place, Position(seq), place.sequencer.acked))
 
 
-async def _kept_from(place: Serving, vcid: int, channel: Vchannel) -> int:
-    """Return the first seq that is within the channel's own retention age.
-
-    The log and the archive may hold older messages, because they are freed in larger pieces.
-    """
-    if channel.retention_age_s is None:
-        return 0
-    return await channel_seq_at(place, vcid, aged_tick(place, channel))
-
-
-def aged_tick(place: Serving, channel: Vchannel) -> int:
-    """Return the first tick that is within a channel's retention age."""
-    return place.sequencer.age_clock_us - (channel.retention_age_s or 0) * 1_000_000
-
-
-async def channel_seq_at(place: Serving, vcid: int, tick: int) -> int:
-    """Return a seq from which a channel delivers exactly the messages at or after ``tick``."""
-    archives, wanted = place.sequencer.fold.archives, Wanted(tick=tick)
-    while True:
-        archive = archives.of(vcid)
-        number = wanted.first_in(archive.slices)
-        if number < len(archive.slices):
-            if wanted.is_at_start_of(archive.slices[number]):
-                return archive.slices[number].first_seq
-            for entry in (await place.slices.block(vcid, wanted)).entries[:1]:
-                return entry.seq + (max(0, tick - entry.tick) if entry.kind == PLAIN else 0)
-            continue
-        known = place.earliest
-        try:
-            seq = await seq_at(place, tick)
-        except OutOfRange as error:
-            place.trimmed(-1, error)
-            if place.earliest == known:
-                raise
-            continue
-        # Otherwise the search may have missed messages that have left the log meanwhile.
-        if archives.of(vcid).end_seq == archive.end_seq:
-            return max(seq, archive.end_seq)
-
-
-async def seq_at(place: Serving, tick: int) -> int:
-    """Return the seq of the log's first entry at or after ``tick``, or the tail if there is none.
-
-    The tail is taken at the call. What is acknowledged during the search counts as later [C30].
-    """
-    acked = place.sequencer.acked
-    if tick > place.sequencer.ticks.acked:
-        return acked
-    try:
-        when = _EPOCH + timedelta(microseconds=max(tick, 0))
-    except OverflowError:
-        return acked
-    async with place.log.read_batches(when, acked, follow=True) as batches:
-        async for batch in batches:
-            # The batch may begin before the tick if the log's readers lag behind.
-            at = bisect_left(batch.timestamps_us, tick)
-            if at < len(batch):
-                return batch.first_seq + at
-    return acked
-
-
 async def _low_of(place: Serving, position: Position, acked: int) -> int:
     """Return the seq of the batch to read from to see the delivery at ``position`` in full."""
     try:
@@ -237,13 +189,6 @@ async def _low_of(place: Serving, position: Position, acked: int) -> int:
         return await low_at(place, position.seq)
     except OutOfRange as error:
         raise Refused(place.trimmed(position.seq, error)) from error
-
-
-async def low_at(place: Serving, seq: int) -> int:
-    """Return ``low`` of the batch that contains ``seq``. Raises: OutOfRange, Corrupt and others."""
-    if seq >= place.sequencer.acked:
-        return place.sequencer.low
-    return (await place.runs.at(seq, place.sequencer.acked)).holding(seq).meta.column.low
 
 
 async def _begins_at(place: Serving, seq: int, acked: int) -> bool:

@@ -11,16 +11,14 @@ from woodpecker.core.space import Layout
 from woodpecker.errors import Conflict, Fenced
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import is_archived
-from woodpecker.streaming.core.expiry import held_offsets
-from woodpecker.streaming.core.features import ARCHIVE, QUEUES
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.freeing import safe_low
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.retention import kept_from, trim_point
+from woodpecker.streaming.core.retention import kept_from, start_floor, trim_point
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.queues.source import seq_of
 from woodpecker.streaming.node.read.cursors import vcid_of
-from woodpecker.streaming.node.read.starts import low_at, seq_at
-from woodpecker.streaming.node.upkeep.ages import AgeCheck
+from woodpecker.streaming.node.read.locating import low_at, seq_at
+from woodpecker.streaming.node.read.moving_starts import apply_age
 
 EVERY_MS = 60_000.0
 
@@ -56,7 +54,6 @@ class Retention:
         self._leader = leader
         self._next_ms = leader.runtime.monotonic_ms() + EVERY_MS
         self._done_at = -1  # the end of the log when nothing was left to expire
-        self._ages = AgeCheck(leader)
 
     def is_due(self) -> bool:
         """Return whether it is time to poll again and anything could be trimmed."""
@@ -76,7 +73,7 @@ class Retention:
         if most <= leader.earliest or not await self._ages_are_valid():
             return
         found = (await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))).record
-        kept = await self._within_holds(self._kept_from(await self._aged(acked)))
+        kept = await self._within_start(self._kept_from(await self._aged(acked)))
         # Wait first, because a channel's trim or deletion could still be lost until it is durable.
         await leader.settled()
         retention_low = await low_at(leader, kept)
@@ -105,20 +102,18 @@ class Retention:
             return 0
         return kept_from(channels, aged=aged, tail=self._leader.sequencer.acked)
 
-    async def _within_holds(self, seq: int) -> int:
-        """Return ``seq``, or a lower one from which on a queue still needs the log [C90]."""
+    async def _within_start(self, seq: int) -> int:
+        """Apply the age of the log's one channel, and return ``seq`` or its start if that is lower.
+
+        Below the level of the archive a log has many channels. Only cursors hold messages there,
+        and they limit the trim itself.
+        """
         leader, fold = self._leader, self._leader.sequencer.fold
-        if fold.features < QUEUES:
+        if fold.features < ARCHIVE or is_archived(fold):
             return seq
-        held = min(seq, leader.holds.lowest_unfinished)
-        for vcid, offset in held_offsets(fold).items():
-            if vcid in fold.offsets and offset < fold.offsets[vcid].next:
-                held = min(held, await seq_of(leader, vcid, offset))
-        if held == seq:
-            return seq
-        hold_us = leader.settings.cursor_hold_s * 1_000_000
-        oldest = await seq_at(leader, leader.sequencer.age_clock_us - hold_us)
-        return min(seq, max(held, oldest, leader.earliest))
+        for vcid in list(fold.vchannels):
+            await apply_age(leader, vcid)
+        return max(leader.earliest, min(seq, start_floor(fold)))
 
     async def _aged(self, acked: int) -> int:
         """Return the first seq that is within the longest retention age of any channel."""
@@ -133,7 +128,7 @@ class Retention:
     async def _ages_are_valid(self) -> bool:
         """Return False while a compacted topic has an age that must still be removed [C37]."""
         for vcid in list(self._leader.sequencer.fold.vchannels):
-            if not await self._ages.is_valid(vcid):
+            if not await self._leader.ages.is_valid(vcid):
                 return False
         return True
 

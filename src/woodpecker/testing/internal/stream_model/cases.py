@@ -12,6 +12,7 @@ from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
+from woodpecker.testing.internal.stream_model.starts import STARTS
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
@@ -29,5 +30,6 @@ PARTS = (
     RESTORES,
     TRANSACTIONS,
     ARCHIVE,
+    STARTS,
     QUEUES,
 )

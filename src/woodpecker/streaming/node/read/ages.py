@@ -1,0 +1,65 @@
+"""What a leader remembers about retention by age, so that applying it often costs few requests."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core.expiry import Expiry, slack_us
+from woodpecker.streaming.core.topic_attributes import is_compact_only
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.sequencer import Sequencer
+
+
+@dataclass(slots=True)
+class Cutoff:
+    """The first tick within one retention age. The channels with that age share it for a moment.
+
+    Attributes:
+        seq: where the log reaches that tick, once somebody has searched for it.
+        applied: by vcid, the bounds up to which a channel's start has already been moved.
+    """
+
+    tick: int
+    seq: int | None = None
+    searching: asyncio.Lock = field(default_factory=asyncio.Lock)
+    applied: dict[int, Expiry] = field(default_factory=dict)
+
+
+class Ages:
+    """Knows for one leader which retention ages apply, and how far each of them reaches."""
+
+    def __init__(self, sequencer: Sequencer, records: StreamRecords) -> None:
+        self._sequencer = sequencer
+        self._records = records
+        self._valid: set[int] = set()
+        self._cutoffs: dict[int, Cutoff] = {}
+
+    def cutoff(self, age_s: int) -> Cutoff:
+        """Return the cutoff of an age, which lags behind the clock by at most ``slack_us``."""
+        tick, known = self._sequencer.age_clock_us - age_s * 1_000_000, self._cutoffs.get(age_s)
+        if known is None or not 0 <= tick - known.tick < slack_us(age_s):
+            if len(self._cutoffs) > len(self._sequencer.fold.vchannels):
+                self._cutoffs.clear()
+            known = self._cutoffs[age_s] = Cutoff(tick)
+        return known
+
+    async def is_valid(self, vcid: int) -> bool:
+        """Return False for a compacted topic whose age the coordinator must still remove [C37].
+
+        Raises: Unavailable.
+        """
+        records, channels = self._records, self._sequencer.fold.vchannels
+        channel = channels.get(vcid)
+        if channel is None or channel.retention_age_s is None or vcid in self._valid:
+            return True
+        record = (await records.load(VCHANNELS.key(channel.name))).record
+        if record is not None and record.topic:
+            record = (await records.load(VCHANNELS.key(record.topic))).record
+        if record is not None and is_compact_only(record.attributes):
+            return False
+        if len(self._valid) > 2 * len(channels):
+            self._valid.intersection_update(channels)
+        self._valid.add(vcid)
+        return True

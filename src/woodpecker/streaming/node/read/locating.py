@@ -1,0 +1,148 @@
+"""Translates between the offsets, positions and times of a channel's messages.
+
+Every function may raise Refused and the errors of the store.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+from woodpecker.errors import OutOfRange
+from woodpecker.streaming.codec.slices import PLAIN, Entry
+from woodpecker.streaming.core.archive_search import Wanted
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, log_floor
+from woodpecker.streaming.node.read.outgoing_batches import whole_of_entry
+from woodpecker.streaming.node.serving import Serving
+from woodpecker.streaming.unpacking import indexed
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+async def offset_at(serving: Serving, vcid: int, position: Position) -> int:
+    """Return an offset that divides the messages as an acknowledged position does.
+
+    In a gap of the archive it is the lowest such offset, because a Kafka consumer may stand there.
+    """
+    sequencer, archive = serving.sequencer, serving.sequencer.fold.archives.of(vcid)
+    if position.seq < archive.end_seq:
+        block = await serving.slices.block(vcid, Wanted(seq=position.seq))
+        offset = block.offset_before
+        for entry in block.entries[:1]:
+            if position > Position(entry.seq):
+                offset = NumberedBatch(entry.offset, entry.end_offset, entry).offset_at(position)
+        return max(offset, serving.starts.sequenced(vcid).offset)
+    # The index gives the marks on both sides, so that only the log between them is read.
+    tail = sequencer.acked, sequencer.acked_offset(vcid)
+    _, end = await serving.index.offset_from(vcid, position.seq + (position.index > 0), tail)
+    seq, first = await serving.index.place_of_offset(vcid, end - 1)
+    if not 0 < seq <= position.seq:
+        seq = first = 0
+        if position.seq > max(log_floor(serving, vcid), sequencer.fold.counted_from):
+            with suppress(OutOfRange):
+                seq = max(await low_at(serving, position.seq), sequencer.fold.counted_from)
+    reader = OffsetReader(serving, vcid, max(first, archive.end_offset), end, place=(seq, first))
+    async for batch in reader.batches():
+        if (offset := batch.offset_at(position)) < batch.end:
+            return offset
+    return end
+
+
+async def position_at(serving: Serving, vcid: int, offset: int) -> Position:
+    """Return the position of the first message from an offset on, or else of the log's end."""
+    seq, end = serving.sequencer.acked, serving.sequencer.acked_offset(vcid)
+    async for batch in OffsetReader(serving, vcid, offset, end).batches():
+        return batch.position_at(max(offset, batch.offset))
+    return Position(seq)
+
+
+async def last_between(serving: Serving, vcid: int, first: int, end: int) -> Position | None:
+    """Return the position of the last message in a range of offsets that was not aborted."""
+    last, step = None, 2
+    # A channel can only be read forwards, so this takes ever longer steps back over a gap.
+    while last is None and first < end:
+        begin = max(first, end - step)
+        async for batch in OffsetReader(serving, vcid, begin, end, committed=True).batches():
+            if (offset := _last_below(batch, end)) is not None:
+                last = batch.position_at(offset)
+        end, step = begin, step * 8
+    return last
+
+
+def _last_below(batch: NumberedBatch, end: int) -> int | None:
+    source = batch.source
+    if batch.end <= end:
+        return batch.end - 1
+    if isinstance(source, Entry) and source.messages < source.span:
+        whole = whole_of_entry(source)
+        offsets = [whole.offset_at(number) for number in range(whole.count)]
+    elif not isinstance(source, Entry) and source.has_gaps:
+        offsets = [batch.offset + index for index in indexed(source.messages.payloads[0])[1]]
+    else:
+        return end - 1
+    return max((offset for offset in offsets if offset < end), default=None)
+
+
+async def seq_at(serving: Serving, tick: int) -> int:
+    """Return the seq of the log's first entry at or after ``tick``, or the tail if there is none.
+
+    The tail is taken at the call. What is acknowledged during the search counts as later [C30].
+    """
+    acked = serving.sequencer.acked
+    if tick > serving.sequencer.ticks.acked:
+        return acked
+    try:
+        when = _EPOCH + timedelta(microseconds=max(tick, 0))
+    except OverflowError:
+        return acked
+    async with serving.log.read_batches(when, acked, follow=True) as batches:
+        async for batch in batches:
+            # The batch may begin before the tick if the log's readers lag behind.
+            at = bisect_left(batch.timestamps_us, tick)
+            if at < len(batch):
+                return batch.first_seq + at
+    return acked
+
+
+async def channel_seq_at(
+    serving: Serving,
+    vcid: int,
+    tick: int,
+    search: Callable[[Serving, int], Awaitable[int]] = seq_at,
+) -> int:
+    """Return a seq from which a channel delivers exactly the messages at or after ``tick``.
+
+    Args:
+        search: finds the tick in the log.
+    """
+    archives, wanted = serving.sequencer.fold.archives, Wanted(tick=tick)
+    while True:
+        archive = archives.of(vcid)
+        number = wanted.first_in(archive.slices)
+        if number < len(archive.slices):
+            if wanted.is_at_start_of(archive.slices[number]):
+                return archive.slices[number].first_seq
+            for entry in (await serving.slices.block(vcid, wanted)).entries[:1]:
+                return entry.seq + (max(0, tick - entry.tick) if entry.kind == PLAIN else 0)
+            continue
+        known = serving.earliest
+        try:
+            seq = await search(serving, tick)
+        except OutOfRange as error:
+            serving.trimmed(-1, error)
+            if serving.earliest == known:
+                raise
+            continue
+        # Otherwise the search may have missed messages that have left the log meanwhile.
+        if archives.of(vcid).end_seq == archive.end_seq:
+            return max(seq, archive.end_seq)
+
+
+async def low_at(serving: Serving, seq: int) -> int:
+    """Return ``low`` of the batch that contains ``seq``. Raises: OutOfRange, Corrupt and others."""
+    if seq >= serving.sequencer.acked:
+        return serving.sequencer.low
+    return (await serving.runs.at(seq, serving.sequencer.acked)).holding(seq).meta.column.low
