@@ -54,7 +54,8 @@ async def test_a_change_of_policy_turns_retention_off_and_on_again():
         await fill(client)
         assert await values(service) == [[], []]
         assert not (await client.alter("t", {"cleanup.policy": "compact"})).error_code
-        assert await values(service) == [[b"old"], [b"old"]], "they were hidden, not yet deleted"
+        assert await values(service) == [[], []], "the start does not move back"
+        await fill(client)
         assert not (await client.alter("t", {"retention.ms": "1000"})).error_code
         await asyncio.sleep(15)
         assert await values(service) == [[b"old"], [b"old"]]
@@ -177,14 +178,13 @@ async def test_setting_compact_undoes_an_interrupted_change_to_delete(monkeypatc
 
 @pytest.mark.parametrize("change", [{"retention.ms": "86400000"}, {"cleanup.policy": "compact"}])
 @on_virtual_time
-async def test_messages_that_are_shown_again_can_be_fetched_from_the_log(change):
+async def test_a_longer_retention_saves_old_messages_that_the_start_has_not_passed(change):
     async with a_service() as service:
         client, sent = service.connect(), [b"%d" % number for number in range(100)]
         await client.create("t", {"retention.ms": "2000"})
         for value in sent:
             await client.produce("t", batch(value))
         await asyncio.sleep(15)
-        assert await service.values("t") == []
         await client.alter("t", change)
         await asyncio.sleep(15)
         async with asyncio.timeout(10):

@@ -11,8 +11,8 @@ from tests.unit.kafka.service_kit import a_service, batch
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.core.passes import KEY_BYTES, key_text
 from woodpecker.errors import NotWritten
-from woodpecker.kafka.backend import log_state
 from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.records_api import (
@@ -28,6 +28,7 @@ from woodpecker.kafka.wire.tables import decode
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
 from woodpecker.streaming.core import users
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.node.read import moving_starts
 from woodpecker.testing.virtual import on_virtual_time
 
 KEY = key_text(bytes(KEY_BYTES))
@@ -220,7 +221,7 @@ async def test_a_trim_of_the_log_moves_the_log_start():
 
 
 @on_virtual_time
-async def test_retention_and_its_changes_move_the_log_start():
+async def test_an_idle_consumer_sees_retention_move_the_log_start_for_good():
     async with a_service() as service:
         # This topic keeps the log from being trimmed.
         await service.connect().create("other", partitions=8)
@@ -228,28 +229,32 @@ async def test_retention_and_its_changes_move_the_log_start():
         await admin.alter("t", {"retention.ms": "30000"})
         assert starts(await fetch(client, [1, 1])) == [0, 0]
         await asyncio.sleep(45)
+        assert (await admin.offset("t", -2)).offset == 1
+        assert starts(await fetch(client, [1, 1]))[0] == 1
+        # Nobody asks where the other partition begins, so the archiver moves its start.
+        await asyncio.sleep(120)
         assert starts(await fetch(client, [1, 1])) == [1, 1]
-        for change, start in (
-            ({"retention.ms": "900000"}, 0),
-            ({"retention.ms": "1000"}, 1),
-            ({"cleanup.policy": "compact"}, 0),
-        ):
-            await fetch(client, [1, 1])
+        for change in ({"retention.ms": "900000"}, {"cleanup.policy": "compact"}):
             await admin.alter("t", change)
-            assert starts(await fetch(client, [1, 1])) == [start, start]
+            assert starts(await fetch(client, [1, 1])) == [1, 1]
 
 
 @on_virtual_time
 async def test_partitions_of_one_log_share_the_search_for_what_has_expired(monkeypatch):
-    searched, real = [], log_state.seq_at
+    searched, real = [], moving_starts.seq_at
     monkeypatch.setattr(
-        log_state, "seq_at", lambda leader, one: searched.append(leader) or real(leader, one)
+        moving_starts, "seq_at", lambda leader, one: searched.append(leader) or real(leader, one)
     )
     async with a_service() as service:
-        client = await idle_consumer(service, 16, {"retention.ms": "600000"})
-        await asyncio.sleep(10)
+        client = await idle_consumer(service, 16, {"retention.ms": "20000"})
+        await asyncio.sleep(21)
         searched.clear()
-        await fetch(client, [1] * 16)
+        asked = [
+            records_api.ListOffsetsPartition(partition_index=n, timestamp=-2) for n in range(16)
+        ]
+        topics = [records_api.ListOffsetsTopic(name="t", partitions=asked)]
+        answer = await client.ask(records_api.ListOffsetsRequest(topics=topics))
+        assert [one.offset for one in answer.topics[0].partitions] == [1] * 16
         assert 0 < len(searched) == len(set(searched)) < 16
 
 

@@ -143,7 +143,8 @@ async def test_a_slow_consumer_does_not_take_a_forgotten_abort_for_a_commit(chan
             else:
                 await service.native.delete_channel("t")
             assert not txns.leader.sequencer.fold.aborted_txns
-            assert len((await anext(items)).payload) == 20_000
+            if change == "delete":
+                assert len((await anext(items)).payload) == 20_000
             with pytest.raises(OutOfRange if change == "trim" else NotFound):
                 await asyncio.wait_for(anext(items), 10)
 

@@ -19,6 +19,7 @@ from woodpecker.streaming.core.batch_meta import Records, Trim
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.testing.virtual import on_virtual_time
 
 TEN = [b"%d" % number for number in range(10)]
@@ -330,3 +331,23 @@ async def test_all_readers_number_the_messages_alike_across_gaps():
         await topic.partition.delete_records(5)
         await topic.keeps(expected[1:])
         assert [one.offset for one in await topic.messages(first.after())] == [6, 8, 9]
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+@on_virtual_time
+async def test_a_paused_consumer_fails_after_a_deletion_only_if_it_missed_a_message(is_aborted):
+    async with a_topic() as topic:
+        await topic.send("Kafka", TEN[:1])
+        await topic.txns.write(1, b"open")
+        async with topic.channel.consume() as items:
+            await anext(items)
+            # The consumer learns of the outcome only after the fold has forgotten it.
+            with patch.object(ServedConsumer, "show"):
+                await (topic.txns.abort if is_aborted else topic.txns.commit)(1)
+                await topic.partition.delete_records(-1)
+            await topic.send("Kafka", [b"next"])
+            if is_aborted:
+                assert (await anext(items)).payload == b"next"
+            else:
+                with pytest.raises(OutOfRange):
+                    await anext(items)

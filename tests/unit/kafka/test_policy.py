@@ -350,7 +350,7 @@ async def test_expired_messages_that_a_subscription_holds_are_counted():
         async with channel.subscribe("slow") as messages:
             await messages.ack(await anext(aiter(messages)))
         await asyncio.sleep(5)
-        assert (await channel.count()).messages == 0
+        assert (await channel.count()).messages == 4
         request = GetReadPoint(pchannel=channel.pchannel, vcid=channel.vcid)
         point = await ask_owner(service.native.environment, channel.pchannel, request, "size")
         assert point.stored_bytes >= 20

@@ -12,8 +12,8 @@
   add it to the fold.
 
 Readers may follow records that are sequenced but not yet acknowledged. Their objects exist and hold
-only acknowledged messages, and a start that is raised too early hides only what has expired. Only
-trimming the log and deleting objects must wait for more.
+only acknowledged messages. Reporting a new start [C121], trimming the log and deleting objects must
+wait for more.
 """
 
 from __future__ import annotations

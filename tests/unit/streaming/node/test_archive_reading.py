@@ -296,7 +296,7 @@ async def test_a_reader_in_the_slices_is_told_when_its_messages_are_dropped(dele
         await resume(consuming)
         kind = ErrorCode.GONE if deletes else ErrorCode.OUT_OF_RANGE
         await consuming.wait_for(lambda frame: is_class(frame, kind))
-        assert consuming.payloads() == [b"0", b"1"]
+        assert consuming.payloads() == ([b"0", b"1"] if deletes else [b"0"])
         await consuming.close()
 
 

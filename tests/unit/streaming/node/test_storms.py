@@ -218,5 +218,6 @@ async def _trims(seed: int) -> None:
         await asyncio.gather(*tasks)
         for found in founds:
             assert len(found) == 200
-        await asyncio.sleep(3)  # faults may have prevented every trim so far
+        # Faults may have prevented every checkpoint so far, and a trim needs two.
+        await until(lambda: last.leader.earliest > 0, within_s=180)
         assert await cluster.log.earliest() > 0, "trims did take place"

@@ -221,7 +221,7 @@ class ChannelReader:
             return None
         if self._attach():
             return (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
-        return await self.from_log()
+        return list(await self.from_log())
 
     def feed(self, batch: LogBatch) -> Delivery[LogBatch] | None:
         """Take in the next batch and return what it makes deliverable. Raises: Corrupt."""
