@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -151,7 +152,8 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
 
     def close(self) -> None:
         """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
-        self._portal.let_go(self._inner.close)
+        error = sys.exception()
+        self._portal.let_go(lambda: self._inner.close_after(error))
 
 
 def blocking_subscription(

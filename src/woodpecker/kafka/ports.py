@@ -656,6 +656,10 @@ class SharedPartition(Protocol):
     def held(self) -> int:
         """The number of messages that the client has locked."""
 
+    @property
+    def is_reserved(self) -> bool:
+        """Whether it has locked a suspect, beside which the client must get no other message."""
+
     def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
         """Lock up to so many messages, now or when they come.
 
@@ -665,10 +669,14 @@ class SharedPartition(Protocol):
     def withdraw(self) -> None:
         """Lock no more messages."""
 
-    def take(self, *, whole_batches: bool) -> Taken | None:
+    def put_back(self) -> None:
+        """Release the messages that ``take`` would return, without counting their delivery."""
+
+    def take(self, *, whole_batches: bool, is_only: bool) -> Taken | None:
         """Return the messages that were locked since the last call, if there are any.
 
-        With ``whole_batches``, the rest of the last record batch is locked too.
+        With ``whole_batches``, the rest of the last record batch is locked too. ``is_only`` says
+        that the session holds nothing in other partitions.
         """
 
     def settle(
@@ -680,8 +688,8 @@ class SharedPartition(Protocol):
             KafkaRefusal: INVALID_RECORD_STATE if the client lacks a lock, or the reason in ``ended``.
         """
 
-    def close(self) -> None:
-        """Return all messages that the client holds."""
+    def close(self, *, is_clean: bool) -> None:
+        """Return all messages that the client holds. ``is_clean``: the client is still alive."""
 
 
 class Queues(Protocol):

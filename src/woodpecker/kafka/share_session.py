@@ -52,10 +52,10 @@ class ShareSession:
             raise KafkaRefusal(Error.INVALID_SHARE_SESSION_EPOCH, text)
         self._epoch = self._epoch % EPOCH_MAX + 1
 
-    def detach(self, key: Key) -> None:
+    def detach(self, key: Key, *, is_clean: bool = True) -> None:
         """Return the messages that the client holds in a partition."""
         if (partition := self.attached.pop(key, None)) is not None:
-            partition.close()
+            partition.close(is_clean=is_clean)
 
     def tidy(self) -> None:
         """Detach from the partitions that are no longer needed, and let another one go first."""
@@ -66,10 +66,10 @@ class ShareSession:
             first = next(iter(self.wanted))
             self.wanted[first] = self.wanted.pop(first)
 
-    def close(self) -> None:
+    def close(self, *, is_clean: bool = True) -> None:
         """End the session, if there is one, and return all messages that the client holds."""
         for key in list(self.attached):
-            self.detach(key)
+            self.detach(key, is_clean=is_clean)
         self.wanted.clear()
         self._owner = None
 

@@ -71,6 +71,7 @@ class Join:
     """Adds a worker to an existing shared subscription.
 
     After a broken stream, ``held`` names the messages of ``generation`` that it is still working on.
+    ``reports_running`` promises that it sends ``Running``, and sets ``Settle.is_closing``.
     """
 
     worker: int  # chosen by the client, unique on this stream
@@ -78,6 +79,7 @@ class Join:
     name: str
     generation: int = 0
     held: Sequence[int] = ()
+    reports_running: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,7 +104,10 @@ class Demand:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Jobs:
-    """Messages that are locked for this worker, in columns. ``indexes`` is empty if all are 0."""
+    """Messages that are locked for this worker, in columns. ``indexes`` is empty if all are 0.
+
+    ``suspects`` has the offsets of those that the program should run alone [C87].
+    """
 
     worker: int
     generation: int
@@ -114,13 +119,36 @@ class Jobs:
     ticks: Sequence[int]
     indexes: Sequence[int] = ()
     size_bytes: int = 0
+    suspects: Sequence[int] = ()
+    max_deliveries: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Running:
+    """Says that the program runs a message, which is therefore to blame if its lock expires.
+
+    With ``is_alone`` the program runs no other, so the message is also to blame for a crash [C140].
+    """
+
+    worker: int
+    generation: int
+    offset: int
+    is_alone: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunningNoted:
+    """Answers ``Running`` at once."""
+
+    worker: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settle:
     """Says what became of messages. If ``number`` is not 0, ``Settled`` answers it.
 
-    A ``total`` above 0 acts as a ``Demand`` that follows this frame.
+    A ``total`` above 0 acts as a ``Demand`` that follows this frame. A NACK with ``is_closing``
+    returns messages that the program left unfinished, and ``has_crashed`` adds that an error ended it.
     """
 
     worker: int
@@ -131,6 +159,8 @@ class Settle:
     reason: str = ""
     number: int = 0
     total: int = 0
+    is_closing: bool = False
+    has_crashed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,5 +186,5 @@ class WorkerEnded:
     refusal: Refusal | None = None
 
 
-WorkUp = WorkHello | Join | Demand | Settle | Leave | Close
-WorkDown = WorkReady | Joined | Jobs | Settled | WorkerEnded | Moved | Close | Closed
+WorkUp = WorkHello | Join | Demand | Running | Settle | Leave | Close
+WorkDown = WorkReady | Joined | Jobs | RunningNoted | Settled | WorkerEnded | Moved | Close | Closed

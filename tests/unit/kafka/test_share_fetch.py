@@ -300,3 +300,34 @@ async def test_dead_letters_have_their_reason_and_their_kafka_time():
     ]
     assert table["kafka_time"].cast("int64").to_pylist() == [1_000, 1_000]
     assert b"kafka.timestamp" not in headers[0]
+
+
+@pytest.mark.parametrize("how", ["disconnect", "close"])
+@pytest.mark.parametrize("limit", ["1", "3"])
+@on_virtual_time
+async def test_only_the_message_that_ends_its_consumers_is_given_up(how, limit):
+    async with two_members({"share.delivery.count.limit": limit}, 2) as (service, client, a, _):
+        await client.produce("t", batch(b"bad"), 1)
+        member, done = a, []
+        for turn in range(20):
+            values = [value for value, _ in await member.take(min_bytes=10_000)]
+            if b"bad" not in values:
+                done += values
+                await member.acknowledge(*[said(int(one), int(one), ACCEPT) for one in values])
+                continue
+            if how == "close":
+                await member.acknowledge(share_session_epoch=api.CLOSE)
+            member.client.close()
+            member = await Sharer(service.connect(), f"a{turn}").heartbeat()
+        assert done == [b"0", b"1", b"2", b"3"]
+        assert await progress(client) == [(4, 0), (1, 0)]
+
+
+@on_virtual_time
+async def test_closing_a_session_does_not_cost_a_message_its_last_delivery():
+    async with two_members({"share.delivery.count.limit": "1"}) as (service, client, _, _):
+        for name in "cde":
+            member = await Sharer(service.connect(), name).heartbeat()
+            assert (await member.take())[0] == (b"0", 1)
+            await member.acknowledge(share_session_epoch=api.CLOSE)
+        assert await progress(client) == [(0, 4)]

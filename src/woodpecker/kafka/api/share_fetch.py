@@ -180,16 +180,29 @@ class _SharePoll:
         finally:
             self._withdraw()
         # A permission may have been revoked during the wait.
-        for key, partition in self._usable().items():
-            taken = partition.take(whole_batches=request.share_acquire_mode == api.BATCH_OPTIMIZED)
+        usable = self._usable()
+        if (reserved := self._reserved()) is not None:
+            for partition in usable.values():
+                if partition is not reserved:
+                    partition.put_back()
+        is_only = sum([one.held > 0 for one in session.attached.values()]) == 1
+        whole_batches = request.share_acquire_mode == api.BATCH_OPTIMIZED
+        for key, partition in usable.items():
+            taken = partition.take(whole_batches=whole_batches, is_only=is_only)
             if taken is not None:
                 self._answers[key] = api.FetchedSharePartition(
                     partition_index=key[1], records=taken.records, acquired_records=taken.acquired
                 )
         return self._answers
 
+    def _reserved(self) -> SharedPartition | None:
+        """Return the partition whose suspect the client must run alone, if there is one [C87]."""
+        return next((one for one in self._session.attached.values() if one.is_reserved), None)
+
     async def _poll(self, partitions: Sequence[SharedPartition]) -> None:
         min_bytes = max(self._request.min_bytes, 1)
+        if (reserved := self._reserved()) is not None:
+            partitions = [one for one in partitions if one is reserved]
         while True:
             self._changed.clear()
             for partition in partitions:
@@ -197,7 +210,7 @@ class _SharePoll:
                     break
                 self._offered.append(partition)
                 partition.offer(self._records_left, self._max_bytes - self._size_bytes, self._got)
-            if self._is_full or self._size_bytes >= min_bytes:
+            if self._is_full or self._size_bytes >= min_bytes or self._reserved() is not reserved:
                 return
             await self._changed.wait()
             if any(partition.ended for partition in partitions):

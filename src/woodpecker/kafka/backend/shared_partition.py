@@ -15,6 +15,7 @@ from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queue_rules import Blame, Loss
 from woodpecker.streaming.core.spans import Range, merged
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Handout
@@ -44,7 +45,9 @@ class QueueWorker:
         self._epoch_base = epoch_base
         self._handouts: list[Handout] = []
         self._on_change: Callable[[int, int], None] = _ignore
-        self._worker = queue.attach(self._on_messages, self._on_end, is_kafka=True)
+        self._worker = queue.attach(
+            self._on_messages, self._on_end, is_kafka=True, reports_running=True
+        )
 
     @property
     def lock_ms(self) -> int:
@@ -55,6 +58,11 @@ class QueueWorker:
     def held(self) -> int:
         """The number of messages that the client has locked."""
         return self._worker.held
+
+    @property
+    def is_reserved(self) -> bool:
+        """Whether it has locked a suspect, beside which the client must get no other message."""
+        return self._worker.is_reserved
 
     def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
         """Lock up to so many messages, now or when they come."""
@@ -68,7 +76,13 @@ class QueueWorker:
         if self.ended is None:
             self._worker.set_credit(0)
 
-    def take(self, *, whole_batches: bool) -> Taken | None:
+    def put_back(self) -> None:
+        """Release the messages that ``take`` would return, without counting their delivery."""
+        unsent, self._handouts = self._handouts, []
+        if unsent and self._worker.ended is None:
+            self._worker.settle(Disposition.RELEASE, [(one.first, one.end) for one in unsent])
+
+    def take(self, *, whole_batches: bool, is_only: bool) -> Taken | None:
         """Return the messages that were locked since the last call, if there are any."""
         if not self._handouts:
             self._leader.check_ownership_if_stale()
@@ -88,6 +102,9 @@ class QueueWorker:
         for one in handouts:
             if acquired and one.first <= acquired[-1].last_offset:
                 continue
+            if one.is_suspect:
+                is_alone = is_only and self.is_reserved
+                self._worker.blame(one.first, Blame.EVERYTHING if is_alone else Blame.EXPIRY)
             count = min(one.deliveries, INT16_MAX)
             acquired.append(
                 AcquiredRecords(
@@ -125,12 +142,14 @@ class QueueWorker:
         self._queue.when_durable(answer)
         return outcome
 
-    def close(self) -> None:
+    def close(self, *, is_clean: bool) -> None:
         """Return all messages that the client holds."""
         self.ended = self.ended or KafkaRefusal(
             Error.SHARE_SESSION_NOT_FOUND, "the session has ended"
         )
-        self._handouts.clear()
+        self.put_back()
+        if is_clean and self.held:
+            self._worker.abandon(Loss.CLOSED, self._worker.held_ranges())
         self._worker.detach()
 
     def _on_messages(self, handouts: Sequence[Handout]) -> None:

@@ -17,9 +17,11 @@ from contextlib import suppress
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.client.suspects import Suspects
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.client.worker import SharedMessage, Worker
 from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queue_rules import alone_wait_ms
 from woodpecker.streaming.work_frames import Jobs
 
 HOLD_MS = 200.0  # a message that has waited this long is handed back
@@ -27,7 +29,8 @@ WINDOW_MAX = 2_000  # messages, unless ``prefetch`` asks for more
 BUFFER_MAX_BYTES = 16 << 20
 YIELD_MS = 5.0  # a program that never waits still lets the event loop run this often
 ANSWER_S = 0.05  # the least that a worker waits for messages that it has only just asked for
-ISOLATE_MS = 20.0  # time for messages that are on their way to arrive, and then to go back
+SUSPECT_POLL_MS = 50.0  # how often a task that a suspect holds up checks whether it still does
+OVERDUE_CHECKS = 5  # during the time of one lock
 PROBE_MS = 10.0  # how long a slow program asks only one partition before it asks them all
 
 
@@ -43,7 +46,7 @@ class Prefetcher:
         self.ready: deque[SharedMessage] = deque()
         self.low_water = 0
         self.yield_at_ms = 0.0
-        self.ack_wait_ms = self.max_deliveries = 0
+        self.ack_wait_ms = 0
         self.workers: list[Worker] = []
         self.error: WoodpeckerError | None = None
         self._runtime = runtime
@@ -56,7 +59,8 @@ class Prefetcher:
         self._busy_since_ms = self._active_ms = self._extended_ms = 0.0
         self._turn = 0  # the partition that a slow program asks next
         self._asks_all = False
-        self._suspect: SharedMessage | None = None  # a message that may have crashed workers
+        self._suspects = Suspects(self.workers, self.ready)
+        self._is_starting_suspect = False
         self._first_in_line = asyncio.Lock()
         self._filled = Wakeup()
         self._to_review = Wakeup()
@@ -66,14 +70,22 @@ class Prefetcher:
     def arrived(self, messages: list[SharedMessage], frame: Jobs) -> None:
         """Take messages that are locked for this program."""
         if self.error is not None or not messages:
+            _release(messages)
             return
-        self.ready.extend(messages)
-        self.ack_wait_ms = frame.ack_wait_ms
+        suspects = self._suspects
+        self.ack_wait_ms = suspects.ack_wait_ms = frame.ack_wait_ms
         self._arrived += len(messages)
-        if len(messages) == 1 and len(self.workers) > 1:
-            count = messages[0].delivery_count
-            if count > 2 or count == self.max_deliveries == 2:
-                self._suspect, self.yield_at_ms = messages[0], 0.0
+        if frame.suspects:
+            for message in messages:
+                (suspects.waiting if message._offset in frame.suspects else self.ready).append(
+                    message
+                )
+        else:
+            self.ready.extend(messages)
+        if self._is_held_up:
+            self._window = self._arrived = 0
+            self._hand_back(len(self.ready))
+            self.grant()
         self._message_bytes = frame.size_bytes // len(messages) + 1
         if len(self.ready) * self._message_bytes > BUFFER_MAX_BYTES:
             self.grant()
@@ -81,11 +93,16 @@ class Prefetcher:
         self._to_review.wake()
 
     def forget(self, worker: Worker) -> None:
-        """Drop the worker's messages that the program has not taken, because their locks are lost."""
-        worker.drop([one._offset for one in self.ready if one._arrival.worker is worker])
-        kept = [one for one in self.ready if one._arrival.worker is not worker]
-        self.ready.clear()
-        self.ready.extend(kept)
+        """Release the worker's messages that the program has not taken. Their locks are lost.
+
+        The leader has counted their delivery, and takes that back when the worker reconnects.
+        """
+        for waiting in (self.ready, self._suspects.waiting):
+            if lost := [one._offset for one in waiting if one._arrival.worker is worker]:
+                worker.settle(Disposition.RELEASE, lost)
+                kept = [one for one in waiting if one._arrival.worker is not worker]
+                waiting.clear()
+                waiting.extend(kept)
         # A waiting task may need new credit for what it has just lost.
         self._filled.wake()
 
@@ -93,6 +110,7 @@ class Prefetcher:
         """Deliver nothing more, and let the other partitions' workers hand their messages back."""
         if self.error is None:
             self.error = error
+            self._hand_back_suspects()
             self._hand_back(len(self.ready))
             self.grant()
             self._filled.wake()
@@ -111,12 +129,9 @@ class Prefetcher:
             self._window = self._prefetch
         if self.ready:
             await self._let_others_run()
-        if not self.ready:
-            await self._wait(count, timeout_s)
+        if not self.ready and (suspect := await self._wait(count, timeout_s)) is not None:
+            return [suspect]
         ready = self.ready
-        suspect, self._suspect = self._suspect, None
-        if suspect is not None and suspect in ready:
-            return [await self._isolate(suspect)]
         if count >= len(ready):
             taken = list(ready)
             ready.clear()
@@ -127,30 +142,6 @@ class Prefetcher:
         half = self._window // 2
         self.low_water = half if len(ready) > half else 0
         return taken
-
-    async def _isolate(self, suspect: SharedMessage) -> SharedMessage:
-        """Hand back everything else, so that a crash counts only against this message [C87].
-
-        Its own queue has sent it alone, but knows nothing of the other partitions.
-        """
-        self.ready.remove(suspect)
-        self._window = self._arrived = 0
-        try:
-            for _ in range(2):
-                self._hand_back(len(self.ready))
-                self.grant()
-                await self._runtime.sleep_ms(ISOLATE_MS)
-        except asyncio.CancelledError:
-            if self.error is None:
-                self.ready.appendleft(suspect)
-                self._suspect, self.yield_at_ms = suspect, 0.0
-                self._filled.wake()
-                self._to_review.wake()
-            raise
-        if self.error is not None:
-            raise self.error
-        self._active_ms = self._runtime.monotonic_ms()
-        return suspect
 
     async def _let_others_run(self) -> None:
         """Get acknowledgements and credit on their way, even if the program never awaits anything."""
@@ -166,39 +157,66 @@ class Prefetcher:
         await self._runtime.sleep_ms(0)
         self.yield_at_ms = self._runtime.monotonic_ms() + YIELD_MS
 
-    async def _wait(self, count: int, timeout_s: float | None) -> None:
+    async def _wait(self, count: int, timeout_s: float | None) -> SharedMessage | None:
+        """Wait until there are ordinary messages or the time is over, or return a suspect."""
         if not self._wanted:
             self._adapt()
+        elif self._suspects.waiting:
+            # This task may have finished the job for which the first in line is waiting.
+            self._filled.wake()
         self._wanted += count
         try:
             self.grant()
             for worker in self.workers:
                 worker.hurry()
-            if timeout_s is None:
-                await self._fill()
-            else:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(max(timeout_s, 0 if self._ahead else ANSWER_S)):
-                        await self._fill()
+            if timeout_s is not None:
+                timeout_s = max(timeout_s, 0 if self._ahead else ANSWER_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s) as limit, self._first_in_line:
+                    return await self._fill(limit)
+            return None
         finally:
             self._wanted -= count
             self._busy_since_ms = self._runtime.monotonic_ms()
             self.yield_at_ms = self._busy_since_ms + YIELD_MS
 
-    async def _fill(self) -> None:
-        async with self._first_in_line:
-            while not self.ready:
-                if self.error is not None:
-                    raise self.error
-                if self._is_probing:
-                    began_ms = self._runtime.monotonic_ms()
-                    await self._filled.wait(PROBE_MS)
-                    self._asks_all = self._runtime.monotonic_ms() - began_ms >= PROBE_MS / 2
-                else:
-                    await self._filled.wait()
-                if not self.ready:
-                    self.grant()
-            self._asks_all = False
+    async def _fill(self, limit: asyncio.Timeout) -> SharedMessage | None:
+        while not self.ready:
+            if self.error is not None:
+                raise self.error
+            now_ms = self._runtime.monotonic_ms()
+            if self._suspects.is_due(now_ms):
+                if (suspect := await self._start_suspect(limit)) is not None:
+                    return suspect
+            elif self._is_held_up:
+                await self._filled.wait(SUSPECT_POLL_MS)
+            elif self._is_probing:
+                await self._filled.wait(PROBE_MS)
+                self._asks_all = self._runtime.monotonic_ms() - now_ms >= PROBE_MS / 2
+            else:
+                await self._filled.wait()
+            if not self.ready:
+                self.grant()
+        self._asks_all = False
+        return None
+
+    async def _start_suspect(self, limit: asyncio.Timeout) -> SharedMessage | None:
+        # A program that polls with a short timeout would otherwise never get it.
+        deadline = limit.when()
+        limit.reschedule(None)
+        self._active_ms, self._is_starting_suspect = self._runtime.monotonic_ms(), True
+        try:
+            return await self._suspects.take(self._active_ms)
+        finally:
+            self._is_starting_suspect = False
+            limit.reschedule(deadline)
+            # The next task in line may need new credit.
+            self._filled.wake()
+
+    @property
+    def _is_held_up(self) -> bool:
+        """Whether a suspect keeps ordinary messages from the program."""
+        return self._suspects.hold_up_others(self._runtime.monotonic_ms())
 
     # --- credit ---
 
@@ -232,7 +250,7 @@ class Prefetcher:
         workers = self.workers
         target = min(max(self._ahead, self._wanted), BUFFER_MAX_BYTES // self._message_bytes + 1)
         room = target - len(self.ready)
-        if room <= 0 or self.error is not None or not workers:
+        if room <= 0 or self.error is not None or not workers or self._is_held_up:
             for worker in workers:
                 if worker.credit:
                     worker.set_credit(0)
@@ -254,14 +272,24 @@ class Prefetcher:
     async def watch(self) -> None:
         """Keep waiting messages from running out of time, until the subscription ends."""
         while self.error is None:
-            if not self.ready:
+            if not self.ready and not self._suspects.waiting:
                 await self._to_review.wait()
             await self._runtime.sleep_ms(self._hold_ms / 2)
             self._review(self._runtime.monotonic_ms())
             self.grant()
 
+    async def watch_running(self) -> None:
+        """Tell the leaders which jobs are about to time out by themselves [C140]."""
+        while self.error is None:
+            await self._runtime.sleep_ms(max(self.ack_wait_ms / OVERDUE_CHECKS, SUSPECT_POLL_MS))
+            self._suspects.report_overdue(self._runtime.monotonic_ms())
+
     def _review(self, now_ms: float) -> None:
-        ready = self.ready
+        ready, suspects = self.ready, self._suspects.waiting
+        if suspects and not self._is_starting_suspect:
+            most_ms = alone_wait_ms(self.ack_wait_ms) * bool(self._wanted) + self._hold_ms
+            if now_ms - suspects[0]._arrival.at_ms >= most_ms:
+                self._hand_back_suspects()
         # If the event loop was blocked for so long, other workers have these messages by now.
         while ready and self._lock_age_ms(now_ms) >= self.ack_wait_ms:
             lost = ready.popleft()
@@ -281,10 +309,18 @@ class Prefetcher:
 
     def _hand_back(self, count: int) -> None:
         """Return the newest messages to the queue, without counting their delivery."""
-        newest = [self.ready.pop() for _ in range(count)]
-        for worker, offsets in by_worker(newest).items():
-            worker.set_credit(0)
-            worker.settle(Disposition.RELEASE, offsets)
+        _release([self.ready.pop() for _ in range(count)])
+
+    def _hand_back_suspects(self) -> None:
+        self._window = 0
+        _release(self._suspects.waiting)
+        self._suspects.waiting.clear()
+
+
+def _release(messages: Iterable[SharedMessage]) -> None:
+    for worker, offsets in by_worker(messages).items():
+        worker.set_credit(0)
+        worker.settle(Disposition.RELEASE, offsets)
 
 
 def by_worker(messages: Iterable[SharedMessage]) -> dict[Worker, list[int]]:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from types import TracebackType
@@ -118,10 +119,10 @@ class SharedSubscription:
             if not self._is_open:
                 state, partitions = await open_everywhere(self._env, self._layout, self._request)
                 self._buffer.ack_wait_ms = state.ack_wait_ms
-                self._buffer.max_deliveries = state.max_deliveries
                 await self._join(partitions)
                 self._is_open = True
                 self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")
+                self._tasks.spawn(self._buffer.watch_running(), f"watch the jobs of {self.name}")
                 self._tasks.spawn(self._keep_up(), f"upkeep of {self.name}")
                 self._layout.followers[self] = None
                 self.on_growth()
@@ -158,10 +159,14 @@ class SharedSubscription:
     async def close(self) -> None:
         """Wait until the acknowledgements are durable, and hand back all unfinished messages.
 
-        If your program took a message and did not finish it, that delivery counts towards
-        ``max_deliveries``. A message that was only prefetched uses up no delivery. A second call
-        has no effect. The errors are those of ``flush``.
+        If your program took a message and did not finish it, that delivery is counted, but a clean
+        close does not cost a message its last one. A message that was only prefetched uses up no
+        delivery. A second call has no effect. The errors are those of ``flush``.
         """
+        await self.close_after(sys.exception())
+
+    async def close_after(self, error: BaseException | None) -> None:
+        """Internal: close, given the exception that the program is handling."""
         async with self._changing:
             if not self._is_open:
                 return
@@ -170,16 +175,16 @@ class SharedSubscription:
             self._buffer.fail(Closed(f"subscription {self.name!r} is closed: open a new one"))
             try:
                 await cancel_and_wait(*self._tasks)
-                await self._leave()
+                await self._leave(has_crashed=isinstance(error, Exception))
             except WoodpeckerError:
                 if not has_failed:
                     raise
             finally:
                 self._remove_workers()
 
-    async def _leave(self) -> None:
+    async def _leave(self, *, has_crashed: bool) -> None:
         for worker in self._buffer.workers:
-            worker.leave()
+            worker.leave(has_crashed=has_crashed)
         await self._confirmed()
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_S):
@@ -196,11 +201,11 @@ class SharedSubscription:
         trace: TracebackType | None,
     ) -> None:
         if error is None:
-            await self.close()
+            await self.close_after(None)
         else:
             # The block's own error is the one to report.
             with suppress(WoodpeckerError):
-                await self.close()
+                await self.close_after(error)
 
     # --- taking messages ---
 

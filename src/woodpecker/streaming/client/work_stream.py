@@ -22,6 +22,7 @@ from woodpecker.streaming.work_frames import (
     Jobs,
     Joined,
     Leave,
+    RunningNoted,
     Settled,
     WorkDown,
     WorkerEnded,
@@ -147,7 +148,7 @@ class WorkLane:
         return due
 
     def _take(self, frame: WorkDown, entry: MapEntry) -> None:
-        if not isinstance(frame, Jobs | Settled | Joined | WorkerEnded):
+        if not isinstance(frame, Jobs | Settled | Joined | RunningNoted | WorkerEnded):
             raise Refused(moved(entry))
         worker = self._workers.get(frame.worker)
         if worker is None or not worker.is_on:
@@ -157,6 +158,8 @@ class WorkLane:
                 worker.on_jobs(frame, self._env.runtime.monotonic_ms())
             case Settled():
                 worker.on_settled(frame.number)
+            case RunningNoted():
+                worker.on_noted()
             case Joined():
                 self._route.worked()
                 worker.on_joined(frame)

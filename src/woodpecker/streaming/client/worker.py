@@ -14,7 +14,16 @@ from typing import Protocol
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.queue_records import Disposition
-from woodpecker.streaming.work_frames import Demand, Jobs, Join, Joined, Leave, Settle, WorkUp
+from woodpecker.streaming.work_frames import (
+    Demand,
+    Jobs,
+    Join,
+    Joined,
+    Leave,
+    Running,
+    Settle,
+    WorkUp,
+)
 
 # These only change locks, which the leader keeps in memory, so nobody waits for them.
 _UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
@@ -35,7 +44,8 @@ class SharedMessage(Message):
 
     Attributes:
         delivery_count: 1 in the first delivery, and one more after each ``nack``, timeout or lost
-            worker. A delivery just before a change of leader may not be counted.
+            worker, up to ``max_deliveries``. A delivery just before a change of leader may not be
+            counted.
     """
 
     __slots__ = ("_arrival", "_offset", "delivery_count")
@@ -66,7 +76,7 @@ class Receiver(Protocol):
         """Take messages that are locked for this program."""
 
     def forget(self, worker: Worker) -> None:
-        """Drop the worker's messages that the program has not taken, because their locks are lost."""
+        """Release the worker's messages that the program has not taken. Their locks are lost."""
 
     def fail(self, error: WoodpeckerError) -> None:
         """Stop, because a worker has ended with this error."""
@@ -93,6 +103,7 @@ class Worker:
         is_on: whether it has sent ``Join`` on the present stream.
         has_joined: whether a leader has ever accepted it.
         attempt: the number of refusals since it last joined.
+        max_deliveries: the limit that the leader last named on the present stream, or 0.
     """
 
     def __init__(
@@ -105,13 +116,15 @@ class Worker:
         self.generation = 0
         self.acks: list[int] | None = None
         self.is_on = self.has_joined = self.is_over = False
-        self.attempt = 0
+        self.attempt = self.max_deliveries = 0
         self.error: WoodpeckerError | None = None
         self._sender = sender
         self._vcid = vcid
         self._held: dict[int, float] = {}  # when each offset was locked or last extended
         self._unsent: list[tuple[Settle, list[int]]] = []  # a frame, and its growing offsets
         self._unconfirmed: deque[Settle] = deque()
+        self._reports: list[Running] = []  # not sent yet
+        self._unanswered_reports = 0
         self._numbered = self._asked = self._confirmed = 0
         self._ask_at_ms = 0.0
         self._wants_confirmation = False
@@ -138,7 +151,6 @@ class Worker:
         *,
         delay_ms: int = 0,
         reason: str = "",
-        is_awaited: bool = True,
     ) -> None:
         """Queue a disposition for messages of the present generation."""
         if self._unsent:
@@ -149,7 +161,7 @@ class Worker:
             if is_alike:
                 gathered.extend(offsets)
                 return
-        is_numbered = is_awaited and disposition not in _UNSTORED
+        is_numbered = disposition not in _UNSTORED
         self._numbered += is_numbered
         gathered = list(offsets)
         frame = Settle(
@@ -169,6 +181,29 @@ class Worker:
         """Restart the locks of these messages."""
         self._held.update(dict.fromkeys(offsets, now_ms))
         self.settle(Disposition.EXTEND, offsets)
+
+    def unsettled(self) -> dict[int, float]:
+        """Return the offsets that it holds, each with the time when it was last locked."""
+        held = dict(self._held)
+        for frame, offsets in self._unsent:
+            if frame.disposition is not Disposition.EXTEND and frame.generation == self.generation:
+                deque(map(held.pop, offsets, repeat(None)), maxlen=0)
+        return held
+
+    def report_running(self, offset: int, *, is_alone: bool) -> None:
+        """Tell the leader that the program runs a message [C140]."""
+        self._reports.append(
+            Running(
+                worker=self.number, generation=self.generation, offset=offset, is_alone=is_alone
+            )
+        )
+        self._unanswered_reports += 1
+        self._sender.wake(self)
+
+    async def wait_noted(self) -> None:
+        """Wait until the leader has answered ``report_running``, or the stream has broken."""
+        while self._unanswered_reports and self.is_on:
+            await self._change()
 
     def drop(self, offsets: Iterable[int]) -> None:
         """Stop counting these messages as held."""
@@ -191,13 +226,18 @@ class Worker:
             self._wants_confirmation = True
             self._sender.wake(self)
 
-    def leave(self) -> None:
+    def leave(self, *, has_crashed: bool) -> None:
         """Return the messages that the program took and did not settle, and leave the queue."""
-        for frame, offsets in self._unsent:
-            if frame.disposition is not Disposition.EXTEND:
-                self.drop(offsets)
-        if self._held:
-            self.settle(Disposition.NACK, list(self._held), is_awaited=False)
+        if offsets := list(self.unsettled()):
+            frame = Settle(
+                worker=self.number,
+                disposition=Disposition.NACK,
+                generation=self.generation,
+                offsets=offsets,
+                is_closing=True,
+                has_crashed=has_crashed,
+            )
+            self._unsent.append((frame, offsets))
         self._is_leaving = True
         self._sender.wake(self)
 
@@ -232,6 +272,9 @@ class Worker:
     def frames(self, now_ms: float) -> list[WorkUp]:
         """Return the frames that are due, and count them as sent."""
         due: list[WorkUp] = [] if self.is_on else list(self._join())
+        if self._reports:
+            due += self._reports
+            self._reports = []
         total = 0 if self._is_leaving else self._total
         # Credit is withdrawn before messages are handed back, or they would come straight back.
         if total < self._total_sent:
@@ -287,6 +330,7 @@ class Worker:
             name=self.name,
             generation=self.generation,
             held=sorted(held),
+            reports_running=True,
         )
         yield from self._unconfirmed
         if self._unconfirmed:
@@ -304,8 +348,14 @@ class Worker:
         if self._is_leaving:
             return
         self._enter(frame.generation)
+        self.max_deliveries = frame.max_deliveries
         self._held.update(dict.fromkeys(frame.offsets, now_ms))
         self.receiver.arrived(_messages_of(frame, Arrival(self, frame.generation, now_ms)), frame)
+
+    def on_noted(self) -> None:
+        """Note that the leader has answered a ``Running``."""
+        self._unanswered_reports -= 1
+        self._changed.set()
 
     def on_settled(self, number: int) -> None:
         """Note that the frames up to this number are durable."""
@@ -318,6 +368,7 @@ class Worker:
         """Note that the leader no longer knows it. Its credit carries over to the next ``Join``."""
         self.is_on = False
         self._total, self._received, self._total_sent = self.credit, 0, 0
+        self._reports, self._unanswered_reports, self.max_deliveries = [], 0, 0
         self.receiver.forget(self)
         self._changed.set()
 

@@ -4,13 +4,19 @@
   they hold, and then delivers everything else again.
 - [C86] The limit is on the number of unfinished messages, not on their distance from the oldest,
   so a hung worker blocks only its own.
-- [C87] A message whose worker disappeared or let the lock expire returns with that delivery
-  counted. If that was not its first delivery, it next goes to a worker that holds nothing else.
+- [C87] A message that its worker leaves unanswered returns with that delivery counted. If that
+  happens again or near the limit, it is a *suspect*, and goes to a worker that holds nothing else.
   A worker whose lock expired may be hung, and would use up the message's deliveries. It is passed
   over until it is heard from or another lock time has gone by, unless no other worker is active.
+- [C140] A message is given up only for its own failures: a nack, a rejection, or a loss that
+  ``Blame`` attributes to it. If its last delivery is lost in any other way, that one is repeated.
+- [C141] A suspect holds up other messages for ``ALONE_WAIT_MS`` while it waits for a worker, and as
+  long again while it runs. Only in its last delivery does it keep its worker until it ends.
 """
 
 from __future__ import annotations
+
+from enum import Enum, auto
 
 from msgspec import Struct
 
@@ -26,7 +32,33 @@ LEAST_UNFINISHED = 100
 # and more for those whose acknowledgements were not durable yet.
 HOLES_MAX = 3 * QUEUE_UNFINISHED
 ALONE_AFTER = 2
+ALONE_WAIT_MS = 1_000
+# A broken connection looks like a crash, unless the worker comes back within this time.
+RETURN_MS = 5_000
+# A program may catch a job's exception and then close cleanly, and a share consumer always does.
+# A job on which every worker quits must therefore be given up in the end.
+SPARE_DELIVERIES = 5
 NO_PLACE = -1
+
+
+class Loss(Enum):
+    """How a delivery ended without an answer. The value becomes a dead letter's reason."""
+
+    EXPIRED = "its lock expired"
+    DISAPPEARED = "its worker disappeared"
+    CRASHED = "its worker ended with an exception"
+    CLOSED = "its workers kept closing without finishing it"
+
+
+class Blame(Enum):
+    """Which losses of a delivery are the message's own failure [C140]."""
+
+    # It may be on its way, prefetched, or waiting behind others of its batch.
+    NOTHING = auto()
+    # The program is running it, but something else may end the program.
+    EXPIRY = auto()
+    # The program is running it, and nothing else.
+    EVERYTHING = auto()
 
 
 class WorkerTerms(Struct, frozen=True, kw_only=True):
@@ -34,9 +66,11 @@ class WorkerTerms(Struct, frozen=True, kw_only=True):
 
     Attributes:
         needs_lock: whether its acknowledgements count only while it holds the lock, as in Kafka.
+        reports_running: whether it says when its program runs a suspect. If not, that is assumed.
     """
 
     needs_lock: bool = False
+    reports_running: bool = False
     lock_ms: int = 0
     max_deliveries: int = 0
 
@@ -47,6 +81,7 @@ class Waiting(Struct, frozen=True, gc=False):
     Attributes:
         deliveries: how often it has been delivered so far.
         place: where the driver finds the payload again, or ``NO_PLACE``.
+        is_alone: whether it is a suspect.
     """
 
     deliveries: int = 0
@@ -59,7 +94,8 @@ class Lock(Struct, frozen=True, gc=False):
     """A message that a worker holds.
 
     Attributes:
-        deliveries: how often it has been delivered, including this time.
+        deliveries: how often it has been delivered, including this time and repeats of the last.
+        is_alone: whether it is a suspect.
         is_finished: whether the late acknowledgement of another worker has finished it.
     """
 
@@ -69,6 +105,7 @@ class Lock(Struct, frozen=True, gc=False):
     place: int = NO_PLACE
     is_alone: bool = False
     is_finished: bool = False
+    blame: Blame = Blame.NOTHING
 
 
 def room_for(own: int, on_node: int) -> int:
@@ -82,13 +119,25 @@ def fair_share(backlog: int, workers: int) -> int:
 
 
 def is_exhausted(deliveries: int, max_deliveries: int) -> bool:
-    """Return whether a message that comes back is a dead letter."""
+    """Return whether a message has had its last delivery."""
     return 0 < max_deliveries <= deliveries
 
 
-def goes_alone(deliveries: int, max_deliveries: int) -> bool:
-    """Return whether a message that its worker left unanswered is delivered alone next [C87].
+def delivery_count(deliveries: int, max_deliveries: int) -> int:
+    """Return the count that users see. It does not grow when the last delivery is repeated."""
+    return min(deliveries, max_deliveries or deliveries)
 
-    The last delivery is always alone, so that a low limit does not kill the neighbours either.
-    """
-    return deliveries >= ALONE_AFTER or deliveries + 1 == max_deliveries
+
+def goes_alone(deliveries: int, max_deliveries: int) -> bool:
+    """Return whether a message that its worker left unanswered becomes a suspect [C87]."""
+    return deliveries >= ALONE_AFTER or is_exhausted(deliveries + 1, max_deliveries)
+
+
+def alone_wait_ms(ack_wait_ms: int) -> int:
+    """Return how long a suspect may hold up others. They must get a turn before it times out."""
+    return min(ALONE_WAIT_MS, ack_wait_ms // 2 + 1)
+
+
+def is_to_blame(blame: Blame, loss: Loss) -> bool:
+    """Return whether a loss is the message's own failure [C140]."""
+    return blame is Blame.EVERYTHING or (blame is Blame.EXPIRY and loss is Loss.EXPIRED)

@@ -340,13 +340,14 @@ class ConsumerRefused(_message.Message):
     def __init__(self, consumer: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ...) -> None: ...
 
 class WorkUp(_message.Message):
-    __slots__ = ("work_hello", "join", "demand", "settle", "leave", "close", "required")
+    __slots__ = ("work_hello", "join", "demand", "settle", "leave", "close", "running", "required")
     WORK_HELLO_FIELD_NUMBER: _ClassVar[int]
     JOIN_FIELD_NUMBER: _ClassVar[int]
     DEMAND_FIELD_NUMBER: _ClassVar[int]
     SETTLE_FIELD_NUMBER: _ClassVar[int]
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     work_hello: _work_pb2.WorkHello
     join: _work_pb2.Join
@@ -354,11 +355,12 @@ class WorkUp(_message.Message):
     settle: _work_pb2.Settle
     leave: _work_pb2.Leave
     close: _values_pb2.Close
+    running: _work_pb2.Running
     required: bool
-    def __init__(self, work_hello: _Optional[_Union[_work_pb2.WorkHello, _Mapping]] = ..., join: _Optional[_Union[_work_pb2.Join, _Mapping]] = ..., demand: _Optional[_Union[_work_pb2.Demand, _Mapping]] = ..., settle: _Optional[_Union[_work_pb2.Settle, _Mapping]] = ..., leave: _Optional[_Union[_work_pb2.Leave, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, work_hello: _Optional[_Union[_work_pb2.WorkHello, _Mapping]] = ..., join: _Optional[_Union[_work_pb2.Join, _Mapping]] = ..., demand: _Optional[_Union[_work_pb2.Demand, _Mapping]] = ..., settle: _Optional[_Union[_work_pb2.Settle, _Mapping]] = ..., leave: _Optional[_Union[_work_pb2.Leave, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., running: _Optional[_Union[_work_pb2.Running, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WorkDown(_message.Message):
-    __slots__ = ("work_ready", "joined", "jobs", "settled", "worker_ended", "moved", "close", "closed", "required")
+    __slots__ = ("work_ready", "joined", "jobs", "settled", "worker_ended", "moved", "close", "closed", "running_noted", "required")
     WORK_READY_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
@@ -367,6 +369,7 @@ class WorkDown(_message.Message):
     MOVED_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_NOTED_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     work_ready: _work_pb2.WorkReady
     joined: _work_pb2.Joined
@@ -376,8 +379,9 @@ class WorkDown(_message.Message):
     moved: Moved
     close: _values_pb2.Close
     closed: Closed
+    running_noted: _work_pb2.RunningNoted
     required: bool
-    def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., running_noted: _Optional[_Union[_work_pb2.RunningNoted, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class GetReadPointRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

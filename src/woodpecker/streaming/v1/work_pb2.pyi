@@ -77,18 +77,20 @@ class WorkReady(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class Join(_message.Message):
-    __slots__ = ("worker", "vcid", "name", "generation", "held")
+    __slots__ = ("worker", "vcid", "name", "generation", "held", "reports_running")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_RUNNING_FIELD_NUMBER: _ClassVar[int]
     worker: int
     vcid: int
     name: str
     generation: int
     held: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, worker: _Optional[int] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., generation: _Optional[int] = ..., held: _Optional[_Iterable[int]] = ...) -> None: ...
+    reports_running: bool
+    def __init__(self, worker: _Optional[int] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., generation: _Optional[int] = ..., held: _Optional[_Iterable[int]] = ..., reports_running: bool = ...) -> None: ...
 
 class Joined(_message.Message):
     __slots__ = ("worker", "generation", "ack_wait_ms")
@@ -109,7 +111,7 @@ class Demand(_message.Message):
     def __init__(self, worker: _Optional[int] = ..., total: _Optional[int] = ...) -> None: ...
 
 class Jobs(_message.Message):
-    __slots__ = ("worker", "generation", "ack_wait_ms", "offsets", "delivery_counts", "messages", "seqs", "ticks", "indexes", "size_bytes")
+    __slots__ = ("worker", "generation", "ack_wait_ms", "offsets", "delivery_counts", "messages", "seqs", "ticks", "indexes", "size_bytes", "suspects", "max_deliveries")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -120,6 +122,8 @@ class Jobs(_message.Message):
     TICKS_FIELD_NUMBER: _ClassVar[int]
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SUSPECTS_FIELD_NUMBER: _ClassVar[int]
+    MAX_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     worker: int
     generation: int
     ack_wait_ms: int
@@ -130,10 +134,30 @@ class Jobs(_message.Message):
     ticks: _containers.RepeatedScalarFieldContainer[int]
     indexes: _containers.RepeatedScalarFieldContainer[int]
     size_bytes: int
-    def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., ack_wait_ms: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delivery_counts: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., indexes: _Optional[_Iterable[int]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    suspects: _containers.RepeatedScalarFieldContainer[int]
+    max_deliveries: int
+    def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., ack_wait_ms: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delivery_counts: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., indexes: _Optional[_Iterable[int]] = ..., size_bytes: _Optional[int] = ..., suspects: _Optional[_Iterable[int]] = ..., max_deliveries: _Optional[int] = ...) -> None: ...
+
+class Running(_message.Message):
+    __slots__ = ("worker", "generation", "offset", "is_alone")
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    IS_ALONE_FIELD_NUMBER: _ClassVar[int]
+    worker: int
+    generation: int
+    offset: int
+    is_alone: bool
+    def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., offset: _Optional[int] = ..., is_alone: bool = ...) -> None: ...
+
+class RunningNoted(_message.Message):
+    __slots__ = ("worker",)
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    worker: int
+    def __init__(self, worker: _Optional[int] = ...) -> None: ...
 
 class Settle(_message.Message):
-    __slots__ = ("worker", "disposition", "generation", "offsets", "delay_ms", "reason", "number", "total")
+    __slots__ = ("worker", "disposition", "generation", "offsets", "delay_ms", "reason", "number", "total", "is_closing", "has_crashed")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     DISPOSITION_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
@@ -142,6 +166,8 @@ class Settle(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
+    IS_CLOSING_FIELD_NUMBER: _ClassVar[int]
+    HAS_CRASHED_FIELD_NUMBER: _ClassVar[int]
     worker: int
     disposition: Disposition
     generation: int
@@ -150,7 +176,9 @@ class Settle(_message.Message):
     reason: str
     number: int
     total: int
-    def __init__(self, worker: _Optional[int] = ..., disposition: _Optional[_Union[Disposition, str]] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., number: _Optional[int] = ..., total: _Optional[int] = ...) -> None: ...
+    is_closing: bool
+    has_crashed: bool
+    def __init__(self, worker: _Optional[int] = ..., disposition: _Optional[_Union[Disposition, str]] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., number: _Optional[int] = ..., total: _Optional[int] = ..., is_closing: bool = ..., has_crashed: bool = ...) -> None: ...
 
 class Settled(_message.Message):
     __slots__ = ("worker", "number")

@@ -25,9 +25,13 @@ WORK_UP: tuple[work_frames.WorkUp, ...] = (
             reason="r",
             number=4,
             total=8,
+            is_closing=True,
+            has_crashed=True,
         )
         for one in Disposition
     ),
+    work_frames.Join(worker=3, vcid=2, name="resize", reports_running=True),
+    work_frames.Running(worker=3, generation=5, offset=7, is_alone=True),
     work_frames.Leave(worker=1),
     frames.Close(),
 )
@@ -45,7 +49,10 @@ WORK_DOWN: tuple[work_frames.WorkDown, ...] = (
         ticks=[1 << 50, 1 << 51],
         indexes=[0, 2],
         size_bytes=130,
+        suspects=[0],
+        max_deliveries=3,
     ),
+    work_frames.RunningNoted(worker=3),
     work_frames.Settled(worker=1, number=4),
     work_frames.WorkerEnded(worker=1),
     work_frames.WorkerEnded(worker=2, refusal=Refusal(kind=ErrorCode.NOT_FOUND, message="gone")),

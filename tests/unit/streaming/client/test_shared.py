@@ -303,6 +303,7 @@ async def test_new_partitions_are_read_from_their_beginning_with_the_same_settin
             await fill(grown.partition(1), 1, 100)
             message = await anext(jobs)
             assert (message.payload, message.partition) == (b"100", 1)
+            await jobs.nack(message)
         grown = await client.alter_channel("jobs", partitions=3)
         await fill(grown.partition(2), 1, 200)
         assert await drain(grown, start="latest") == {200: 1}

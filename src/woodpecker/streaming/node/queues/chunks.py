@@ -131,6 +131,7 @@ class Handout(Struct, frozen=True):
     Attributes:
         deliveries: 1 for their first delivery.
         cost_bytes: what they take of the worker's credit. It goes by the chunk's average size.
+        is_suspect: whether it is one message that may have caused its workers' failures [C87].
     """
 
     chunk: Chunk
@@ -139,6 +140,7 @@ class Handout(Struct, frozen=True):
     deliveries: int
     generation: int
     cost_bytes: int
+    is_suspect: bool = False
 
     def outgoing(self) -> OutgoingBatch:
         """Return exactly these messages in columns."""

@@ -111,7 +111,7 @@ class Payloads:
             return
         state = self._state
         reach = first + (NEAR_OFFSETS if state.blocked else 1)
-        waiting = state.alone or state.ready
+        waiting = state.alone if state.alone.overlaps(first, first + 1) else state.ready
         for _ in range(NEAR_OFFSETS):
             row = waiting.first_from(reach)
             if row is None or row[0] > reach + NEAR_OFFSETS:

@@ -123,7 +123,8 @@ class Queue:
 
     def attach(
         self, on_messages: Callable[[Sequence[Handout]], None], on_end: Callable[[Refusal], None],
-        *, is_kafka: bool = False, lock_ms: int = 0, max_deliveries: int = 0,
+        *, is_kafka: bool = False, reports_running: bool = False, lock_ms: int = 0,
+        max_deliveries: int = 0,
     ) -> AttachedWorker:  # fmt: skip
         """Add a worker without credit. Neither callback may raise.
 
@@ -131,13 +132,17 @@ class Queue:
             on_messages: gets messages that are already locked for the worker.
             on_end: called once if the queue ends or cannot be read, but not after ``detach``.
             is_kafka: it needs the lock to acknowledge, and takes record batches as they are stored.
+            reports_running: its messages are blamed only after a call of ``blame`` [C140].
             lock_ms, max_deliveries: replace the queue's settings for this worker, unless 0.
         """
         self._check()
         self._attached += 1
         worker = AttachedWorker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
         terms = rules.WorkerTerms(
-            needs_lock=is_kafka, lock_ms=lock_ms, max_deliveries=max_deliveries
+            needs_lock=is_kafka,
+            reports_running=reports_running,
+            lock_ms=lock_ms,
+            max_deliveries=max_deliveries,
         )
         self._workers[worker.number] = worker
         self.state.attach(worker.number, terms)
@@ -147,7 +152,8 @@ class Queue:
         """Take a worker out. ``AttachedWorker.detach`` calls this."""
         worker.ended = why
         del self._workers[worker.number]
-        self.state.detach(worker.number)
+        # Kafka's clients cannot reclaim their locks.
+        self.state.detach(worker.number, 0 if worker.is_kafka else self.now_ms() + rules.RETURN_MS)
         if not self._workers:
             self._drop_payloads()
         self.wake()
@@ -226,7 +232,7 @@ class Queue:
             first=max(fold.queues[self.vcid, self.name].first, start),
             end=self._end,
             waiting=unread + state.ready.count + state.alone.count + state.blocked.count,
-            running=state.locked.count,
+            running=state.running,
             delayed=state.delayed.count,
             rejected=state.rejecting.count + state.rejected.count,
             dead=fold.queues[self.vcid, self.name].dead,
@@ -372,6 +378,7 @@ class Queue:
         if refusal is not None:
             for worker in list(self._workers.values()):
                 if worker.ended is None:
+                    worker.release_all()
                     self.remove(worker, refusal)
                     worker.on_end(refusal)
         self.run()
@@ -443,6 +450,15 @@ class AttachedWorker:
         """The number of messages that it has locked."""
         return 0 if self.ended else self.queue.state.held[self.number]
 
+    @property
+    def is_reserved(self) -> bool:
+        """Whether it holds a suspect, and must get nothing else for now [C141]."""
+        return bool(self.queue.state.reserved.get(self.number))
+
+    def held_ranges(self) -> Ranges:
+        """Return the offsets of the messages that it has locked."""
+        return merged(row for row in self.queue.state.locked if row[2].worker == self.number)
+
     def add_credit(self, messages: int, size_bytes: int = 0) -> None:
         """Ask for more. Delivery follows in the next turn of the event loop."""
         self.queue.state.hear(self.number)
@@ -490,6 +506,22 @@ class AttachedWorker:
         return queue.state.settle(
             self.number, disposition, checked, queue.now_ms(), delay_ms=delay_ms, reason=reason
         )
+
+    def blame(self, offset: int, blame: rules.Blame) -> None:
+        """Record which losses of a message that it holds are that message's failure [C140]."""
+        if self.ended is None:
+            self.queue.state.blame(self.number, offset, blame)
+
+    def abandon(self, loss: rules.Loss, ranges: Iterable[Range]) -> None:
+        """Return messages that its program had not finished when it ended. Raises: Refused."""
+        self.queue.state.abandon(self.number, self._checked(ranges), loss)
+        self.queue.wake()
+
+    def release_all(self) -> None:
+        """Take no more messages, and return those that it holds without counting the delivery."""
+        self.set_credit(0)
+        if self.held:
+            self.settle(Disposition.RELEASE, self.held_ranges())
 
     def holds(self, ranges: Iterable[Range]) -> bool:
         """Return whether it holds the locks of all these messages."""
@@ -539,7 +571,7 @@ def dispatch(
     while state.credit:
         offer = state.offer(start)
         if offer is None:
-            if state.reclaim_until_ms or state.alone or state.ready.first_from(start):
+            if not state.wants_more:
                 break
             before = state.unfinished
             if is_starved := not _admit(state, payloads, end, room):
@@ -564,7 +596,9 @@ def dispatch(
         last = first + count
         deliveries = state.lock(number, first, last, now_ms)
         worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
-        handout = Handout(chunk, first, last, deliveries, state.generation, cost_bytes)
+        handout = Handout(
+            chunk, first, last, deliveries, state.generation, cost_bytes, waiting.is_alone
+        )
         handouts.setdefault(worker, []).append(handout)
         if last == chunk.end or not state.ready.overlaps(last, chunk.end):
             payloads.drop_if_spent(chunk)

@@ -13,7 +13,8 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.access import Right
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
+from woodpecker.streaming.core.queue_rules import Blame, Loss
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.spans import Range
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -31,7 +32,37 @@ from woodpecker.streaming.work_frames import Jobs, WorkDown, WorkerEnded, WorkUp
 BURST_BYTES = 2 << 20
 RETRY_MS = 1_000.0
 
+_OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running | work_frames.Leave
+
 _log = logging.getLogger("woodpecker.streaming")
+
+
+class _CloseDetector:
+    """Recognizes the NACK with which an older Python client returns its messages when it closes.
+
+    That client does not set ``Settle.is_closing``. However, it lowers its total to 0 only when it
+    closes, and it counts every ACK, NACK and REJECT in ``Settle.number`` except for that one.
+    """
+
+    def __init__(self) -> None:
+        self._loss: Loss | None = None
+        self._number = 0
+
+    def note_demand(self, total: int, *, previous: int, sent: int) -> None:
+        """Take note of a new total."""
+        if total or not sent:
+            self._loss = None
+        else:
+            # If it had withdrawn its credit too late, its program never saw the newest messages.
+            self._loss = Loss.CLOSED if previous < sent else Loss.CRASHED
+
+    def loss_of(self, frame: work_frames.Settle) -> Loss | None:
+        """Take note of a frame. Return None unless it returns messages because of a close."""
+        # A nack of the program can share its frame with the messages that the close returns.
+        is_own = frame.number > self._number and len(frame.offsets) == 1
+        is_counted = frame.disposition not in (Disposition.EXTEND, Disposition.RELEASE)
+        self._number = frame.number or self._number + is_counted
+        return None if is_own or frame.delay_ms or frame.reason else self._loss
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -45,7 +76,20 @@ class _Seat:
     sent: int = 0  # messages since it joined
     asked: int = 0  # the number of its newest Settle that wants an answer
     left_bytes: int = 0  # of its burst
-    end: int = 0  # above every offset that it may hold
+    close_detector: _CloseDetector | None = None
+
+    def demand(self, total: int) -> None:
+        """Take a new total."""
+        if self.close_detector is not None:
+            self.close_detector.note_demand(total, previous=self.total, sent=self.sent)
+        self.total = total
+
+    def loss_of(self, frame: work_frames.Settle) -> Loss | None:
+        """Return how the program ended, if the frame returns messages that it left unfinished."""
+        loss = self.close_detector.loss_of(frame) if self.close_detector else None
+        if frame.is_closing:
+            loss = Loss.CRASHED if frame.has_crashed else Loss.CLOSED
+        return loss if frame.disposition is Disposition.NACK else None
 
 
 class WorkStream:
@@ -108,7 +152,7 @@ class WorkStream:
             if self._outbox.size_bytes >= most_bytes:
                 await self._outbox.wait_below(most_bytes)
             match frame:
-                case work_frames.Settle() | work_frames.Demand() | work_frames.Leave():
+                case _ if isinstance(frame, _OfWorker):
                     if seat := self._seats.get(frame.worker):
                         self._serve(seat, frame)
                 case work_frames.Join():
@@ -117,18 +161,21 @@ class WorkStream:
                     break
         await self._close()
 
-    def _serve(
-        self, seat: _Seat, frame: work_frames.Settle | work_frames.Demand | work_frames.Leave
-    ) -> None:
+    def _serve(self, seat: _Seat, frame: _OfWorker) -> None:
         try:
             match frame:
                 case work_frames.Settle():
                     self._settle(seat, frame)
                 case work_frames.Demand():
-                    seat.total = frame.total
+                    seat.demand(frame.total)
                     self._feed(seat)
+                case work_frames.Running():
+                    if frame.generation == seat.worker.queue.generation:
+                        blame = Blame.EVERYTHING if frame.is_alone else Blame.EXPIRY
+                        seat.worker.blame(frame.offset, blame)
+                    self._outbox.put(work_frames.RunningNoted(worker=seat.number))
                 case work_frames.Leave():
-                    self._release(seat)
+                    seat.worker.release_all()
                     self._remove(seat)
                     seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
         except Refused as error:
@@ -163,7 +210,11 @@ class WorkStream:
                 leader, len(self._seats)
             ):
                 raise Refused(refusal)
-            worker = queue.attach(partial(self._deliver, number), partial(self._ended, number))
+            worker = queue.attach(
+                partial(self._deliver, number),
+                partial(self._ended, number),
+                reports_running=frame.reports_running,
+            )
         except Refused as error:
             self._say_ended(number, error.refusal)
             return
@@ -172,6 +223,8 @@ class WorkStream:
             return
         counted = quotas.joined(fold, frame.vcid)
         seat = self._seats[number] = _Seat(number=number, worker=worker, counted=counted)
+        if not frame.reports_running:
+            seat.close_detector = _CloseDetector()
         leader.consumers += 1
         self._admit(seat, frame)
 
@@ -180,7 +233,6 @@ class WorkStream:
         try:
             if held := ranges_of(frame.held):
                 seat.worker.reclaim(frame.generation, held)
-                seat.end = held[-1][1]
         except Refused as error:
             self._end(seat, error.refusal)
             return
@@ -203,13 +255,8 @@ class WorkStream:
             try:
                 self._check_permission(seat.worker.queue.vcid)
             except Refused as error:
+                seat.worker.release_all()
                 self._end(seat, error.refusal)
-
-    def _release(self, seat: _Seat) -> None:
-        """Return what the worker holds, including messages that are still on their way to it."""
-        seat.worker.set_credit(0)
-        if seat.worker.held:
-            seat.worker.settle(Disposition.RELEASE, [(0, seat.end)])
 
     def _ended(self, number: int, refusal: Refusal) -> None:
         if seat := self._seats.get(number):
@@ -240,18 +287,22 @@ class WorkStream:
     # --- settling ---
 
     def _settle(self, seat: _Seat, frame: work_frames.Settle) -> None:
-        seat.worker.settle(
-            frame.disposition,
-            ranges_of(frame.offsets),
-            generation=frame.generation,
-            delay_ms=frame.delay_ms,
-            reason=frame.reason,
-        )
+        ranges, loss = ranges_of(frame.offsets), seat.loss_of(frame)
+        if loss is None:
+            seat.worker.settle(
+                frame.disposition,
+                ranges,
+                generation=frame.generation,
+                delay_ms=frame.delay_ms,
+                reason=frame.reason,
+            )
+        elif frame.generation == seat.worker.queue.generation:
+            seat.worker.abandon(loss, ranges)
         if frame.number:
             seat.asked = frame.number
             seat.worker.queue.when_durable(partial(self._confirm, seat, frame.number))
         if frame.total:
-            seat.total = frame.total
+            seat.demand(frame.total)
             self._feed(seat)
 
     def _confirm(self, seat: _Seat, number: int, refusal: Refusal | None) -> None:
@@ -297,16 +348,15 @@ class WorkStream:
 
     def _deliver(self, number: int, handouts: Sequence[Handout]) -> None:
         seat = self._seats[number]
-        frame = _jobs_of(number, handouts, seat.worker.queue.settings.ack_wait_ms)
+        frame = _jobs_of(number, handouts, seat.worker.queue.settings)
         seat.sent += len(frame.offsets)
-        seat.end = max(seat.end, *[handout.end for handout in handouts])
         seat.left_bytes -= frame.size_bytes
         self._outbox.put(frame, frame.size_bytes)
         if seat.left_bytes <= 0:
             self._starve(seat)
 
 
-def _jobs_of(worker: int, handouts: Sequence[Handout], ack_wait_ms: int) -> Jobs:
+def _jobs_of(worker: int, handouts: Sequence[Handout], settings: QueueSettings) -> Jobs:
     """Put handouts into one frame, so that a worker that takes batches gets them all at once."""
     parts = [handout.outgoing() for handout in handouts]
     offsets: list[int] = []
@@ -322,7 +372,9 @@ def _jobs_of(worker: int, handouts: Sequence[Handout], ack_wait_ms: int) -> Jobs
     return Jobs(
         worker=worker,
         generation=handouts[0].generation,
-        ack_wait_ms=ack_wait_ms,
+        ack_wait_ms=settings.ack_wait_ms,
+        max_deliveries=settings.max_deliveries,
+        suspects=[handout.first for handout in handouts if handout.is_suspect],
         offsets=offsets,
         delivery_counts=delivery_counts,
         messages=parts[0].messages if is_one else joined_columns([part.messages for part in parts]),

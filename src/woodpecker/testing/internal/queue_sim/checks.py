@@ -36,9 +36,9 @@ def faults_of(jobs: Jobs, partition: Partition) -> Iterator[str]:
 
 
 def _wrong_end(queue: QueuePlan, job: Job, *, may_be_gone: bool) -> str:
-    has_failed = job.is_rejected or job.is_exhausted(queue)
+    has_failed = job.is_rejected or (job.is_exhausted(queue) and job.may_have_failed)
     if job.is_dead_letter and not has_failed:
-        return "is a dead letter, although it was not rejected and had deliveries left"
+        return "is a dead letter, although it was not rejected and did not fail its last delivery"
     is_dropped = has_failed and not queue.has_dead_letters
     if not (job.is_acked or job.is_dead_letter or is_dropped or may_be_gone):
         return "was neither acknowledged nor dead-lettered"

@@ -19,6 +19,7 @@ class Job:
         handouts: when leaders gave it to workers, by the generation of the queue.
         deliveries: the highest count with which they did.
         answered_s: when a worker first acknowledged or rejected it.
+        may_have_failed: a program has nacked it, or a leader was told that it runs by itself.
         is_confirmed: a worker was told that its acknowledgement is durable.
     """
 
@@ -27,6 +28,7 @@ class Job:
     answered_s: float | None = None
     is_acked: bool = False
     is_rejected: bool = False
+    may_have_failed: bool = False
     is_confirmed: bool = False
     is_dead_letter: bool = False
 

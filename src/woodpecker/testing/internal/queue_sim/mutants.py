@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from woodpecker.streaming.core import queue_rules
 from woodpecker.streaming.core.queue_keys import KeyOrder
 from woodpecker.streaming.node.queues import dead_letters
 from woodpecker.streaming.node.queues.queue import Queue
@@ -38,3 +39,8 @@ def queue_has_no_timer() -> Patches:
 @mutant("a key's next message waits for the previous one", QUEUE)
 def queue_ignores_keys() -> Patches:
     return [(KeyOrder, "is_blocked", lambda *_: False)]
+
+
+@mutant("a job is given up only for its own failures", QUEUE)
+def queue_blames_every_lost_job() -> Patches:
+    return [(queue_rules, "is_to_blame", lambda *_: True)]

@@ -135,6 +135,7 @@ class ShareConsumer(Worker):
             await asyncio.sleep(self.jobs.plan.ack_wait_s / 2)
         if deed not in ("forget", "hang"):
             kind = TYPES.get(deed, api.ACCEPT)
+            job.may_have_failed |= kind == api.RELEASE
             if kind != api.RELEASE:
                 self.answer(job, is_ack=kind == api.ACCEPT)
             self._answers[partition][offset] = kind, job

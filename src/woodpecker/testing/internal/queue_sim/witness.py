@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queue_rules import Blame, Loss
 from woodpecker.streaming.core.spans import Range, Ranges
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import AttachedWorker, Queue
@@ -82,9 +83,30 @@ class Witness:
             detach(worker)
 
         with (
+            self._watching_blame(),
             patch.object(Queue, "attach", attaching),
             patch.multiple(AttachedWorker, settle=settling, reclaim=reclaiming, detach=detaching),
         ):
+            yield
+
+    @contextmanager
+    def _watching_blame(self) -> Iterator[None]:
+        blame, abandon = AttachedWorker.blame, AttachedWorker.abandon
+
+        def blaming(worker: AttachedWorker, offset: int, what: Blame) -> None:
+            jobs = self._jobs[worker.queue.name]
+            jobs.at(jobs.vcids[worker.queue.vcid], offset).may_have_failed = True
+            self._town.coverage[f"job to blame for {what.name.lower()}"] += 1
+            blame(worker, offset, what)
+
+        def abandoning(worker: AttachedWorker, loss: Loss, ranges: Iterable[Range]) -> None:
+            ranges, claims = tuple(ranges), self._claims_at(worker.queue)
+            for offset in _offsets(ranges, ()):
+                if offset in claims and claims[offset].worker is worker:
+                    del claims[offset]
+            abandon(worker, loss, ranges)
+
+        with patch.multiple(AttachedWorker, blame=blaming, abandon=abandoning):
             yield
 
     def _claims_at(self, queue: Queue) -> dict[int, Claim]:

@@ -168,6 +168,7 @@ class NativeWorker(Worker):
         await self.take_time(deed)
         match deed:
             case "nack" | "delay":
+                job.may_have_failed = True
                 await shared.nack(message, delay_s=self.rng.random() * 3 * (deed == "delay"))
             case "reject":
                 self.answer(job, is_ack=False)

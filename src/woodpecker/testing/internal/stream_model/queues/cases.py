@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from functools import partial
+from itertools import product
 from typing import Any
 
 from msgspec.structs import replace
 
+from woodpecker.streaming.core.queue_deliveries import NEVER
 from woodpecker.streaming.core.queue_records import (
     Disposition,
     QueueProgress,
@@ -15,10 +17,11 @@ from woodpecker.streaming.core.queue_records import (
     QueueRow,
     QueueSettings,
 )
-from woodpecker.streaming.core.queue_rules import WorkerTerms
+from woodpecker.streaming.core.queue_rules import Blame, Lock, Loss, WorkerTerms
 from woodpecker.streaming.core.spans import Range, Ranges
 from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.testing.internal.model import cases
+from woodpecker.testing.internal.stream_model.queues.blame import BlameModel, JobKind, is_settled
 from woodpecker.testing.internal.stream_model.queues.model import QueueModel, is_done
 from woodpecker.testing.internal.stream_model.queues.state import GAP, Engine, Setup
 
@@ -28,6 +31,8 @@ ORDERED = QueueSettings(max_deliveries=2, dead_letters="failed", is_ordered=True
 DROPPING = replace(ORDERED, dead_letters="")
 NATIVE_AND_KAFKA = (WorkerTerms(), WorkerTerms(needs_lock=True))
 ONE, ONE_KEY = (None,), (1, 1)
+ONE_CRASHES = (JobKind.GOOD, JobKind.CRASHES, JobKind.GOOD)
+ONE_HANGS = (JobKind.ENDLESS, JobKind.HANGS, JobKind.GOOD)
 
 
 class IgnoresLocksOfFinished(Engine):
@@ -75,6 +80,68 @@ class MixesGenerations(QueueTable):
         super().apply(record, tick, channels)
 
 
+class BlamesAllItHeld(Engine):
+    """Mutant: every message that a worker loses in its last delivery is given up."""
+
+    def gives_up(self, lock: Lock, loss: Loss) -> bool:
+        return super().gives_up(replace(lock, blame=Blame.EVERYTHING), loss)
+
+
+class BlamesBeforeTheStart(Engine):
+    """Mutant: a suspect is to blame although its program has not started it."""
+
+    def attach(self, worker: int, terms: WorkerTerms) -> None:
+        super().attach(worker, WorkerTerms())
+
+
+class TakesCloseForCrash(Engine):
+    """Mutant: a clean close counts like an exception."""
+
+    def abandon(self, worker: int, ranges: Iterable[Range], loss: Loss) -> None:
+        super().abandon(worker, ranges, Loss.CRASHED)
+
+
+class AwaitsNoReconnect(Engine):
+    """Mutant: a broken connection counts as a crash at once."""
+
+    def detach(self, worker: int, return_by_ms: int = 0) -> None:
+        super().detach(worker)
+
+
+class NeverBlames(Engine):
+    """Mutant: only a nack gives a message up."""
+
+    def gives_up(self, lock: Lock, loss: Loss) -> bool:
+        return False
+
+    def _lose(self, first: int, end: int, lock: Lock, loss: Loss) -> None:
+        # The count must not grow, or there would be no end of states.
+        super()._lose(first, end, replace(lock, deliveries=1), loss)
+
+
+class WaitsForAnIdleWorker(Engine):
+    """Mutant: a suspect holds up all other messages until some worker holds nothing."""
+
+    def end_of_wait(self, now_ms: int) -> int:
+        return NEVER
+
+
+def _blame_worlds() -> Iterator[cases.World]:
+    for limit, reports in product((1, 3), (True, False)):
+        make = partial(BlameModel, limit=limit, reports_running=reports)
+        how = f"limit {limit}, {'with' if reports else 'without'} reports"
+        for name, jobs, accidents in (("crashes", ONE_CRASHES, 2), ("hangs", ONE_HANGS, 0)):
+            world = partial(make, jobs, accidents=accidents)
+            yield cases.World(name=f"queue: a job {name}, {how}", make=world, goal=is_settled)
+
+
+def _blame_mutant(
+    name: str, engine: type[Engine], jobs: tuple[JobKind, ...] = ONE_CRASHES, accidents: int = 1
+) -> cases.Mutant:
+    make = partial(BlameModel, jobs, accidents=accidents, deliveries=engine)
+    return cases.Mutant(name=f"queue: {name}", make=make, goal=is_settled)
+
+
 def _world(name: str, setup: Setup, *, is_large: bool = False) -> cases.World:
     make = partial(QueueModel, setup)
     return cases.World(name=f"queue: {name}", make=make, is_large=is_large, goal=is_done)
@@ -87,6 +154,7 @@ def _mutant(name: str, setup: Setup) -> cases.Mutant:
 QUEUES = cases.Part(
     name="stream-queues",
     worlds=(
+        *_blame_worlds(),
         _world(
             "one message, three returns, two takeovers",
             Setup(keys=ONE, settings=THRICE, returns=3, takeovers=2),
@@ -106,6 +174,12 @@ QUEUES = cases.Part(
         ),
     ),
     mutants=(
+        _blame_mutant("neighbours of a crash given up", BlamesAllItHeld),
+        _blame_mutant("suspect given up unseen", BlamesBeforeTheStart),
+        _blame_mutant("given up for a clean close", TakesCloseForCrash),
+        _blame_mutant("given up for a reconnect", AwaitsNoReconnect),
+        _blame_mutant("crashing job never given up", NeverBlames),
+        _blame_mutant("suspect waits without a limit", WaitsForAnIdleWorker, ONE_HANGS, 0),
         _mutant("start not durable", Setup(keys=ONE, starts_late=True, opens_before_start=True)),
         _mutant("acknowledged across a reset", Setup(keys=ONE, resets=1, ignores_generations=True)),
         _mutant("progress across a reset", Setup(keys=ONE, resets=1, table=MixesGenerations)),

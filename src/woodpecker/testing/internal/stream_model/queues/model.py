@@ -32,6 +32,7 @@ from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.queues import steps
 from woodpecker.testing.internal.stream_model.queues.state import (
     GAP,
+    LATER_MS,
     NO_ENGINE,
     NOBODY,
     Engines,
@@ -39,7 +40,7 @@ from woodpecker.testing.internal.stream_model.queues.state import (
     Setup,
     State,
 )
-from woodpecker.testing.internal.stream_model.queues.steps import LATER_MS, NAME, VCID
+from woodpecker.testing.internal.stream_model.queues.steps import NAME, VCID
 
 Moves = Iterator[tuple[Any, State]]
 ACK, NACK, REJECT, EXTEND, RELEASE = Disposition
@@ -129,6 +130,7 @@ class QueueModel(Model[State]):
         engine = self.setup.deliveries(row, inherited_end=inherited_end, reclaim_until_ms=LATER_MS)
         for worker, terms in enumerate(self.setup.workers):
             engine.attach(worker, terms)
+        engine.expire(0)
         return self._engines.add(engine)
 
     def _durable(self, state: State) -> State:
@@ -149,7 +151,7 @@ class QueueModel(Model[State]):
         if self._may_read(state.engine, state.end):
             number, _ = step(state.engine, steps.read, self.setup.keys)
             yield "the leader reads a message", state._replace(engine=number)
-        if engine.reclaim_until_ms or engine.delayed:
+        if engine.due_ms <= LATER_MS:
             yield "time passes", state._replace(engine=step(state.engine, steps.wait)[0])
         is_writing = any(isinstance(record, QueueProgress) for record, _ in state.writing)
         if engine.has_progress and not is_writing:

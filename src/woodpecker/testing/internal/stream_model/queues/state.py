@@ -17,11 +17,15 @@ Offsets = frozenset[int]
 GAP = -1  # in place of a key: the offset holds a marker or an aborted message
 NOBODY = -1
 NO_ENGINE = -1
+LATER_MS = 2  # delays and all waits end then
 TWICE = QueueSettings(max_deliveries=2, dead_letters="failed")
 
 
 class Engine(Deliveries):
-    """Gives all dead letters the same reason and count, on which no decision depends."""
+    """Ends all waits at one time, and gives all dead letters the same reason and count."""
+
+    def end_of_wait(self, now_ms: int) -> int:
+        return LATER_MS
 
     def _reject(self, first: int, end: int, lock: Lock, reason: str) -> None:
         super()._reject(first, end, replace(lock, deliveries=1), "")

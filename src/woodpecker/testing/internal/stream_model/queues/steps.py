@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.queue_deliveries import Deliveries
 from woodpecker.streaming.core.queue_records import Disposition, QueueProgress
-from woodpecker.testing.internal.stream_model.queues.state import GAP
+from woodpecker.testing.internal.stream_model.queues.state import GAP, LATER_MS
 
 VCID, NAME = 1, "jobs"
 SOON_MS = 1  # a lock that is about to expire ends then
-LATER_MS = 2  # delays and the time for reclaiming end then
 
 
 def read(engine: Deliveries, keys: tuple[int | None, ...]) -> None:
@@ -53,14 +52,14 @@ def expire(engine: Deliveries, worker: int, offset: int) -> None:
 
 
 def wait(engine: Deliveries) -> None:
-    """Let the delays and the time for reclaiming end."""
+    """Let the delays and all waits end."""
     engine.expire(LATER_MS)
 
 
 def reconnect(engine: Deliveries, worker: int) -> None:
     """Replace a worker that has disappeared by a new one."""
     terms, order = engine.terms[worker], list(engine.terms)
-    engine.detach(worker)
+    engine.detach(worker, 0 if terms.needs_lock else LATER_MS)
     engine.attach(worker, terms)
     engine.terms = {one: engine.terms[one] for one in order}
     engine.held = {one: engine.held[one] for one in order}
