@@ -150,8 +150,12 @@ class Process(Generic[Facts]):
             self.http = server.address
         for role in self._roles:
             await role.start(self)
+        await self._until_serving()
         self._is_started = True
         return self._ready()
+
+    async def _until_serving(self) -> None:
+        """Wait for whatever the ready line promises beyond the start of each role."""
 
     async def run(self, stop: asyncio.Event) -> None:
         """Serve until ``stop`` is set. If a role fails, raise its error."""

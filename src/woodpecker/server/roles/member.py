@@ -35,6 +35,7 @@ from woodpecker.server.process import ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild
 from woodpecker.server.roles.kafka import KafkaRole
+from woodpecker.server.roles.readiness import until_serving
 from woodpecker.server.roles.streaming import (
     Ready,
     StreamingRole,
@@ -245,6 +246,11 @@ class MemberProcess(process.Process[Ready]):
             return replace(streaming.ready, role="member", kafka=told)
 
         super().__init__(base, roles, ready)
+
+    async def _until_serving(self) -> None:
+        member = self._streaming.member
+        assert member is not None and member.coordinator is not None
+        await until_serving(self, member.coordinator, is_alone=False)
 
     def _site(self) -> Site:
         return console_of(self, self._streaming)

@@ -8,6 +8,7 @@ from woodpecker.server import process
 from woodpecker.server.http import Site
 from woodpecker.server.process import ProcessBase
 from woodpecker.server.roles.kafka import KafkaRole, near
+from woodpecker.server.roles.readiness import until_serving
 from woodpecker.server.roles.streaming import Ready, StreamingRole, console_of
 from woodpecker.server.roles.streaming_settings import (
     ProcessSettings,
@@ -49,6 +50,11 @@ class StreamingProcess(process.Process[Ready]):
     def member(self) -> Member | None:
         """The running member, or None during startup."""
         return self._role.member
+
+    async def _until_serving(self) -> None:
+        member = self.member
+        if member is not None and member.coordinator is not None:
+            await until_serving(self, member.coordinator, is_alone=member.node is not None)
 
     def _site(self) -> Site | None:
         return console_of(self, self._role) if self._has_console else None

@@ -27,6 +27,7 @@ from woodpecker.streaming.core.assignment import (
     Wait,
     Write,
 )
+from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.store import Seen, Stored
@@ -132,6 +133,18 @@ class Assigner:
     def states(self) -> Counter[str]:
         """How many are in which state."""
         return Counter(record.state for record in self._shown.values())
+
+    def is_served(self, pchannel: str) -> bool:
+        """Return whether the pchannel is assigned, and its owner reports that it serves it."""
+        record = self._shown[pchannel]
+        if record.state is not Assignment.ASSIGNED or record.owner is None:
+            return False
+        status = self._membership.sight(record.owner, pchannel).status
+        return status is not None and status.state == State.SERVING
+
+    def keeps_failing(self, pchannel: str) -> bool:
+        """Return whether opening the pchannel has failed so often that the attempts are spaced out."""
+        return self._memories.get(pchannel, Memory()).failures > assignment.FREE_FAILURES
 
     def reason(self, pchannel: str) -> str:
         """Of the newest failure, while it counts."""

@@ -31,6 +31,9 @@ class Pchannels:
     Args:
         adopt: is called once for each pchannel that was loaded or created.
         nodes: returns the number of nodes that may be given a pchannel now.
+
+    Attributes:
+        fault: why the last attempt to load or create them failed, or None.
     """
 
     def __init__(
@@ -50,6 +53,12 @@ class Pchannels:
         self._known: set[str] = set()
         self._shared = 0
         self._loaded = asyncio.Event()
+        self.fault: WoodpeckerError | None = None
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether all pchannels exist and have been adopted."""
+        return self._loaded.is_set()
 
     async def run(self) -> None:
         """Read all, and make those that are missing; again until it has worked."""
@@ -61,10 +70,12 @@ class Pchannels:
                 counters = await self._records.change(COUNTERS, self._wanted)
                 await self._make_missing(counters.record.pchannels)
             except WoodpeckerError as error:
+                self.fault = error
                 if backoff.failures == 0:
                     _log.warning("pchannels cannot be read or made yet: %s", error)
                 await backoff.pause()
                 continue
+            self.fault = None
             self._loaded.set()
             return
 

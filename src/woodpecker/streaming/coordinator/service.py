@@ -64,6 +64,10 @@ class Coordinator:
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
         rules: returns the current quotas, for broadcasts.
+
+    Attributes:
+        fault: why its last attempt to take part in an election failed, or None.
+        has_stood_by: whether it has ever had to wait for another coordinator.
     """
 
     def __init__(
@@ -99,6 +103,8 @@ class Coordinator:
         self._is_missed = asyncio.Event()  # set when a client looks for the leader here
         self._leadership: CoordinatorTerm | None = None
         self._task: asyncio.Task[None] | None = None
+        self.fault: WoodpeckerError | None = None
+        self.has_stood_by = False
 
     @property
     def leadership(self) -> CoordinatorTerm | None:
@@ -167,6 +173,7 @@ class Coordinator:
         while True:
             try:
                 await self._look()
+                self.fault = None
                 is_free = await self._may_stand()
                 may_stand = is_free or await self._may_stand_early()
                 if may_stand and await self._knows_features():
@@ -175,9 +182,10 @@ class Coordinator:
                 continue
             except WoodpeckerError as error:
                 _log.debug("the coordinator's record cannot be read or taken: %s", error)
-                self._sighting = None
+                self._sighting, self.fault = None, error
                 await self._runtime.sleep_ms(LOOK_MS)
                 continue
+            self.has_stood_by = True
             await self._wait()
 
     async def _wait(self) -> None:
@@ -267,13 +275,13 @@ class Coordinator:
     async def _knows_features(self) -> bool:
         """Whether this version can lead a service at its level of features."""
         level = await find_level(self._records)
-        if level > LEVEL and not self._is_too_old:
-            _log.error(
-                "the service is at feature level %d, the coordinator at %s knows %d: upgrade it",
-                level,
-                self._address,
-                LEVEL,
+        if level > LEVEL:
+            self.fault = InvalidRequest(
+                f"the service is at feature level {level}, the coordinator at {self._address} "
+                f"knows {LEVEL}: upgrade it"
             )
+            if not self._is_too_old:
+                _log.error("%s", self.fault)
         self._is_too_old = level > LEVEL
         return not self._is_too_old
 
