@@ -10,7 +10,8 @@ says that the record was deleted. Rules:
   after its link it looks at the directory again: only if the version it started from is still there,
   the very same file, was its own version the successor. Otherwise later versions exist and it says
   that it does not know.
-- An etag is number, inode, time and size; numbers never start again, not even after a deletion.
+- An etag is the number and a checksum of the value. Numbers never start again, not even after a
+  deletion. The inode is left out, because some network file systems give each name its own.
 - A plain file at ``<key>`` is version 0. Older releases stored the keys under ``stream/`` that way.
 """
 
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import zlib
 from dataclasses import dataclass
 
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, OutcomeUnknown, Unavailable
@@ -50,7 +52,7 @@ class Version:
 
     @property
     def etag(self) -> str:
-        return f"{self.number}-{self.facts.etag}"
+        return f"{self.number}-{zlib.crc32(self.value or b''):08x}"
 
 
 class RecordFiles:
@@ -133,7 +135,11 @@ class RecordFiles:
                 first = bool(numbers) and numbers[-1] == number
             else:
                 found = _read(path, base.number)
-                first = found is not None and found.etag == base.etag
+                first = (
+                    found is not None
+                    and found.facts.etag == base.facts.etag
+                    and found.value == base.value
+                )
         except OSError as error:
             raise OutcomeUnknown(f"{path}: version {number} was written, {error}") from error
         if not first:
