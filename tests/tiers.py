@@ -30,6 +30,7 @@ FOLDERS = {
     "conformance/uvloop": "integration",
     "integration": "integration",
     "kafka": "integration",
+    "portable": "integration",
     "stores": "integration",
     "exhaustive": "deep",
     "simulation": "deep",

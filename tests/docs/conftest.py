@@ -30,7 +30,9 @@ class Shell:
             **keep,
             "HOME": str(directory),
             "PATH": f"{command.parent}:{keep['PATH']}",
-            "PYTHONPATH": str(ROOT / "src"),
+            "PYTHONPATH": os.pathsep.join(
+                filter(None, [str(ROOT / "src"), keep.get("PYTHONPATH")])
+            ),
         }
         self.moves = {"/tmp/woodpecker-": f"{directory}/"}
         self._servers: list[subprocess.Popen[str]] = []

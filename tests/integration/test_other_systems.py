@@ -1,0 +1,111 @@
+"""Runs the README's examples and ``tests/portable`` on other file systems and imitated systems."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from tests.docs.pages import ROOT
+from tests.integration.streaming_kit import up
+
+from woodpecker.host.programs import ProgramMissing, find_program
+
+README = "tests/docs/test_readme.py"
+DIRECTORIES = "tests/portable/test_directories.py"
+PYTEST = ["-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"]
+AS_MACOS = {"PYTHONPATH": str(ROOT / "tests/portable/as_macos")}
+# The mounts and their daemons end with these namespaces.
+UNSHARE = ["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]
+SFTP = "/usr/lib/openssh/sftp-server"
+
+# Each script mounts a file system on the directory `mount`.
+OVERLAY = """
+mkdir layers; mount -t tmpfs tmpfs layers; cd layers; mkdir lower upper work
+mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work ../mount; cd ..
+"""
+IGNORING_CASE = """
+truncate -s 1G image; mkntfs -qFf image; lowntfs-3g -o ignore_case image mount
+touch mount/a; test -e mount/A
+"""
+# The server makes no symlinks, because sshfs refuses to read the absolute ones of pytest.
+SSHFS = f"""
+mkdir served; mkfifo requests
+{SFTP} -P symlink <requests | sshfs -o passive,dir_cache=no ":$PWD/served" mount >requests &
+timeout 60 sh -c 'until mountpoint -q mount; do sleep 0.1; done'
+"""
+
+
+def need(program, package):
+    if shutil.which(program) is None:
+        raise ProgramMissing(f"no {program}: apt install {package}")
+
+
+def check(argv, *, env=None, cwd=ROOT):
+    done = subprocess.run(
+        argv,
+        cwd=cwd,
+        env=os.environ | (env or {}),
+        input="",
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def check_on(mount, directory, *tests, env=None):
+    """Run tests whose temporary files are on a new mount."""
+    need("unshare", "util-linux")
+    if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("mounting a file system needs root")
+    (directory / "mount").mkdir()
+    script = f'{mount}\ncd "$0"; "$@"'
+    run = [sys.executable, *PYTEST, f"--basetemp={directory}/mount/tests", *tests]
+    check([*UNSHARE, "sh", "-ec", script, ROOT, *run], env=env, cwd=directory)
+
+
+def test_in_a_container_without_a_volume(tmp_path):
+    check_on(OVERLAY, tmp_path, README)
+
+
+def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
+    need("lowntfs-3g", "ntfs-3g")
+    tests = [README, DIRECTORIES, "tests/portable/test_names.py", "tests/portable/test_macos.py"]
+    check_on(IGNORING_CASE, tmp_path, *tests, env=AS_MACOS)
+
+
+def test_on_a_network_file_system(tmp_path):
+    need("sshfs", "sshfs")
+    need(SFTP, "openssh-sftp-server")
+    check_on(SSHFS, tmp_path, README, "tests/conformance/test_object_stores.py::TestLocal")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+async def test_on_windows_under_wine(tmp_path, seaweed):
+    if os.geteuid():
+        need("wine", "wine wine64")
+    service = up(tmp_path)
+    service.argv += ["--kafka", "off"]
+    env = {
+        "PYTHON": sys.executable,
+        "PORTABLE_SERVER": service.address,
+        "PORTABLE_BUCKET": seaweed.url(),
+        **seaweed.credentials,
+    }
+    try:
+        await service.start()
+        options = ["--timeout-method", "thread", "--tier", "integration", "--tier", "slow"]
+        check([ROOT / ".ci/windows-python", *PYTEST, *options, "tests/portable"], env=env)
+    finally:
+        service.cleanup()
+
+
+def test_the_workflows_are_valid():
+    actionlint = find_program("actionlint")
+    if actionlint is None:
+        raise ProgramMissing("no actionlint: make servers")
+    check([actionlint, ".github/workflows/portable.yml"])
