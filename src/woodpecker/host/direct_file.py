@@ -164,16 +164,14 @@ class DataFile:
 
         Linux grants a write lease only if none has.
         """
-        if sys.platform != "linux":
-            return True
-        try:
-            # Opening the file during the lease signals us, and the default SIGIO would kill us.
-            fcntl.fcntl(self.fd, fcntl.F_SETSIG, signal.SIGURG)
-            fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-            fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-        except OSError:
-            return True
-        return False
+        if sys.platform == "linux":
+            with suppress(OSError):
+                # Opening the file during the lease signals us, and the default SIGIO would kill us.
+                fcntl.fcntl(self.fd, fcntl.F_SETSIG, signal.SIGURG)
+                fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+                fcntl.fcntl(self.fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+                return False
+        return True
 
     def reopen(self) -> None:
         """Open the same file again after ``close``. Raises: OSError."""

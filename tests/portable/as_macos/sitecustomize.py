@@ -15,7 +15,8 @@ import types
 
 MISSING = {
     os: "O_DIRECT O_TMPFILE O_PATH O_NOATIME fdatasync posix_fallocate posix_fadvise memfd_create "
-    "POSIX_FADV_DONTNEED sched_getaffinity pidfd_open eventfd pipe2 RWF_DSYNC copy_file_range",
+    "POSIX_FADV_DONTNEED sched_getaffinity pidfd_open eventfd pipe2 RWF_DSYNC copy_file_range "
+    "getxattr setxattr listxattr removexattr",
     fcntl: "F_SETSIG F_SETLEASE F_SETPIPE_SZ",
     mmap: "MADV_HUGEPAGE MAP_POPULATE",
     socket: "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_CORK TCP_QUICKACK",

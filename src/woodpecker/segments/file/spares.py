@@ -9,7 +9,6 @@ block. Only such files are kept.
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from woodpecker.codec.header import MAGIC
 from woodpecker.core import spares as rules
 from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.file_tags import add_tag, has_tag, remove_tag
 
 _PLAIN = "user.woodpecker.plain"
 _UNIT_WORDS = UNIT_BYTES // len(MAGIC)
@@ -34,7 +34,7 @@ def imitates_a_block(units: memoryview) -> bool:
 def allow_as_spare(file: DataFile) -> None:
     """The file is complete, and no payload in it imitates a block."""
     with suppress(OSError):
-        os.setxattr(file.fd, _PLAIN, b"")
+        add_tag(file.fd, _PLAIN)
 
 
 class _Spare(NamedTuple):
@@ -66,7 +66,7 @@ class Spares:
     def offer(self, path: Path, log: Path, segment_id: int) -> None:
         """Move a file away that is about to be deleted, if its log may soon need one."""
         with self._lock, suppress(OSError):
-            if log not in self._asked_ms or _PLAIN not in os.listxattr(path):
+            if log not in self._asked_ms or not has_tag(path, _PLAIN):
                 return
             found = path.lstat()
             self._taken = {file: spare for file, spare in self._taken.items() if file.is_open}
@@ -76,7 +76,7 @@ class Spares:
                 kept_bytes=[spare.size_bytes for spare in (*self._kept, *self._taken.values())],
                 free_bytes=shutil.disk_usage(log).free,
             ):
-                os.removexattr(path, _PLAIN)
+                remove_tag(path, _PLAIN)
                 moved = path.rename(log / f"{segment_id:012d}-spare.seg")
                 self._kept.append(_Spare(moved, found.st_size, self._now_ms()))
 
