@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import signal
 import subprocess
 
@@ -63,3 +64,11 @@ async def test_it_starts_for_as_long_as_any_log_can_be_opened(service, tmp_path)
 
     await damage(tmp_path / "store", "meta/logs/stream.p0")
     assert "log stream.p0 cannot be opened" in last_words(service, 13)
+
+
+async def test_a_full_disk_ends_the_start(service, small_disk):
+    service.argv[service.argv.index("--store") + 1] = str(small_disk / "store")
+    await service.start()
+    assert await service.end(signal.SIGTERM) == 0
+    (small_disk / "filler").write_bytes(bytes(shutil.disk_usage(small_disk).free))
+    assert "No space left on device" in last_words(service, 13)

@@ -250,7 +250,7 @@ class MemberProcess(process.Process[Ready]):
     async def _until_serving(self) -> None:
         member = self._streaming.member
         assert member is not None and member.coordinator is not None
-        await until_serving(self, member.coordinator, is_alone=False)
+        await until_serving(self, member.coordinator, alone=None)
 
     def _site(self) -> Site:
         return console_of(self, self._streaming)

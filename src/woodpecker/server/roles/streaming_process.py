@@ -54,7 +54,7 @@ class StreamingProcess(process.Process[Ready]):
     async def _until_serving(self) -> None:
         member = self.member
         if member is not None and member.coordinator is not None:
-            await until_serving(self, member.coordinator, is_alone=member.node is not None)
+            await until_serving(self, member.coordinator, alone=member.node)
 
     def _site(self) -> Site | None:
         return console_of(self, self._role) if self._has_console else None

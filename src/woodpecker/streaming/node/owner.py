@@ -43,6 +43,7 @@ from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 
 RETRY_MS = 500.0
+KEPT_WRITE_FAULTS = 3
 PATIENCE_MS = 30_000.0  # how long an opening retries while a store is unreachable
 PROOF_PATIENCE_MS = 5_000.0
 
@@ -92,6 +93,8 @@ class PchannelOwner:
         self.log_name = log_name
         self.machine = machine.OwnerState()
         self.leader: PchannelLeader | None = None  # set while it is starting, serving or closing
+        # Why the last few openings could not write to the log. Empty once one has.
+        self.write_faults: deque[str] = deque(maxlen=KEPT_WRITE_FAULTS)
         self._context = context
         self._client = client
         self._on_change = on_change
@@ -345,7 +348,9 @@ class PchannelOwner:
             await leader.record_term()
         except WoodpeckerError as error:
             _log.warning("%s: its term record was not written: %s", self.name, error)
+            self.write_faults.append(str(error))
             return await self._check_ownership()
+        self.write_faults.clear()
         return machine.TermRecorded()
 
     def _serve(self) -> None:
