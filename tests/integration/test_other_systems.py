@@ -74,7 +74,8 @@ def test_in_a_container_without_a_volume(tmp_path):
 def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
     need("lowntfs-3g", "ntfs-3g")
     tests = [README, DIRECTORIES, "tests/portable/test_names.py", "tests/portable/test_macos.py"]
-    check_on(IGNORING_CASE, tmp_path, *tests, env=AS_MACOS)
+    from_linux = "tests/stores/test_stores.py::test_a_directory_store_opens_whole_and_goes_on"
+    check_on(IGNORING_CASE, tmp_path, *tests, from_linux, env=AS_MACOS)
 
 
 def test_on_a_network_file_system(tmp_path):

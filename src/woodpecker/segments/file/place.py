@@ -113,6 +113,9 @@ class BufferDirectory:
         except OSError:
             machine = ""
         if not machine:
+            if self._read_only and not (self.path / "host-id").exists():
+                # The directory was written on a machine that has an id, so not on this one.
+                return "unknown"
             return self._stored_id("host-id")
         # the machine id itself is meant to stay on the machine (machine-id(5))
         return hashlib.sha256(b"woodpecker host " + machine.encode()).hexdigest()[:32]
