@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import ssl
 import subprocess
 import sys
 
+import pyarrow.parquet
 import pytest
 from tests.docs.pages import blocks
 
@@ -14,6 +16,8 @@ import woodpecker as wp
 from woodpecker.cli.catalog import LazyCommands
 from woodpecker.cli.common.serving import stop_signals
 from woodpecker.host.memory import available_bytes
+from woodpecker.host.pem import CERTIFICATE, openssl_file
+from woodpecker.testing.servers.certificates import make_certificates
 
 # On Linux, other tests cover all of this. The slow tier runs these under Wine too.
 pytestmark = pytest.mark.slow
@@ -74,7 +78,8 @@ def test_the_readmes_commands_and_worker(server, command, tmp_path, monkeypatch,
     exec(WORKER.replace("127.0.0.1:7300", server), {})
     assert capsys.readouterr().out == "b'paid'\n3\n"
     assert b"billing" in command("subscription", "list", "orders")
-    assert b"standalone" in command("status")
+    table = command("consume", "orders", "--format", "parquet")
+    assert pyarrow.parquet.read_table(pyarrow.BufferReader(table)).num_rows == 3
 
 
 def test_redirected_text_is_utf8(command):
@@ -115,3 +120,10 @@ def test_every_command_loads():
 
 def test_the_size_of_the_memory_is_known():
     assert 1 << 28 < available_bytes() < 1 << 48
+
+
+def test_a_certificate_that_powershell_saved_in_utf16_is_loaded(tmp_path):
+    path = make_certificates(tmp_path).ca_file
+    path.write_text(path.read_text(), encoding="utf-16")
+    with openssl_file(path, "tls_ca", CERTIFICATE) as plain:
+        assert len(ssl.create_default_context(cafile=plain).get_ca_certs()) == 1

@@ -16,7 +16,8 @@ import woodpecker as wp
         "node serve",
         "coordinator serve",
         "logstore serve",
-        "dev cluster",
+        "dev cluster --dir cluster",
+        "group list",
         "bench append",
     ],
 )

@@ -37,7 +37,7 @@ def refuse_directory_on_windows() -> None:
     """Raise InvalidRequest on Windows, where names of files cannot be made durable."""
     refuse_on_windows(
         "a store in a directory",
-        "use a bucket, or set WOODPECKER_STREAMING_ADDRESS to reach a server",
+        "use a bucket (clients of a server need only WOODPECKER_STREAMING_ADDRESS)",
     )
 
 

@@ -177,3 +177,7 @@ def needing_the_store(reason: str) -> Iterator[None]:
             missing = str(error).rpartition(": ")[0]
             raise NotFound(f"{reason}; {missing}") from error
         raise
+    except InvalidRequest as error:
+        if str(error).startswith("a store in a directory is not supported"):
+            raise InvalidRequest(f"{reason}; {str(error).partition(', or ')[0]}") from error
+        raise
