@@ -29,7 +29,7 @@ from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
 from woodpecker.core.ids import Kind
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
-from woodpecker.host.directories import make_directory, sync_directory
+from woodpecker.host.directories import sync_directory
 from woodpecker.host.file_names import file_for, new_file_for
 from woodpecker.host.syncs import sync_file
 from woodpecker.metadata.base import MetadataStore
@@ -363,7 +363,7 @@ def _encoded(record: object) -> bytes:
 
 def _make_empty(directory: Path) -> None:
     try:
-        make_directory(directory.parent)
+        directory.parent.mkdir(parents=True, exist_ok=True)
         if any(directory.parent.iterdir()):
             raise InvalidRequest(f"{directory.parent} is not empty: name a new directory")
         directory.mkdir()
