@@ -81,6 +81,11 @@ class Quota(Feature):
         limits = f"--rate={self.RATE}B/s", f"--channels={day.topic.partitions + 1}"
         day.shell.run("quota", "set", "shop.*", *limits)
 
+    def before_adding_a_partition(self, day):
+        with refused(Reason.QUOTA):
+            day.client.add_partitions(TOPIC, day.topic.partitions)
+        self.provision(day)
+
     def check(self, day):
         with refused(Reason.QUOTA):
             day.client.create("shop.third", Topic())

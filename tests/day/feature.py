@@ -18,5 +18,8 @@ class Feature:
     def configure(self, day):
         """Called once the first service runs."""
 
+    def before_adding_a_partition(self, day):
+        """Called when ``day.topic`` has its new number of partitions, and the service does not yet."""
+
     def check(self, day):
         """Asserts that the feature is in force: at first, after the restart and after the restore."""

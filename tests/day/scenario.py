@@ -17,6 +17,8 @@ from tests.day.topics import NEIGHBOUR, TOPIC, Topic
 
 # These keys reach every partition of a topic that has two or three.
 KEYS = [f"customer-{number}" for number in range(8)]
+# An added partition moves keys, which loses their order. These new ones reach each of up to four.
+LATER_KEYS = [f"guest-{number}" for number in range(8)]
 WAVE = 64
 PAYLOAD_BYTES = 250
 
@@ -29,6 +31,8 @@ def live(day):
         produce_and_consume,
         read_on_through_a_disturbance,
         reset,
+        trim,
+        add_a_partition,
         restart,
         back_up_and_restore,
         send_dead_letters_back,
@@ -86,6 +90,26 @@ def reset(day):
         for position in day.positions if target is day.noon else day.positions[:-1]:
             position.reset(day.client, target)
             position.unread = list(unread)
+            position.assert_lag(day.client)
+
+
+def trim(day):
+    """Every position stands at noon, so none of them loses a message."""
+    day.client.trim(TOPIC, day.noon)
+    del day.sent[TOPIC][: day.before_noon]
+    day.assert_topic_is_whole(day.client)
+
+
+def add_a_partition(day):
+    """No consumer is connected, yet the subscription and the queue cover the new partition."""
+    day.topic.partitions += 1
+    for feature in day.features:
+        feature.before_adding_a_partition(day)
+    day.client.add_partitions(TOPIC, day.topic.partitions)
+    day.keys = LATER_KEYS
+    day.produce(TOPIC, count=len(day.keys))
+    for position in day.positions:
+        if isinstance(position, Subscription):
             position.assert_lag(day.client)
 
 
@@ -167,6 +191,7 @@ class Day:
         self.user = self.operator = Login()
         self.service = None
         self.is_restored = False
+        self.keys = KEYS
         self.sent = {TOPIC: [], NEIGHBOUR: []}
         self.positions = [Subscription(), Group(), Queue()]
         self._numbers = itertools.count()
@@ -208,7 +233,9 @@ class Day:
 
     def produce(self, name, count=WAVE, size=PAYLOAD_BYTES):
         numbers = itertools.islice(self._numbers, count)
-        messages = [(KEYS[n % len(KEYS)], f"order {n} ".ljust(size, ".")) for n in numbers]
+        messages = [
+            (self.keys[n % len(self.keys)], f"order {n} ".ljust(size, ".")) for n in numbers
+        ]
         self.client.produce(name, messages)
         self.sent[name] += messages
         if name == TOPIC:

@@ -65,7 +65,14 @@ STAND_INS = {
         )
     },
     "http": {
-        "cli": ("create", "delete", "delete_subscription", "delete_group"),
+        "cli": (
+            "create",
+            "add_partitions",
+            "trim",
+            "delete",
+            "delete_subscription",
+            "delete_group",
+        ),
         "blocking": ("read_in_subscription", "read_in_queue"),
         "kafka": ("produce", "read_in_group"),
     },

@@ -22,6 +22,8 @@ STEPS = (
     "describe",  # (name) -> (partitions, retention in seconds or None)
     "produce",  # (name, messages)
     "consume",  # (name) -> all messages
+    "add_partitions",  # (name, the new number of partitions)
+    "trim",  # (name, position)
     "delete",  # (name)
     "read_in_subscription",  # (name, subscription, count) -> messages, which are acknowledged
     "read_in_queue",  # the same in a shared subscription that is ordered by key

@@ -82,6 +82,12 @@ class CliClient(Client):
     def consume(self, name):
         return self._messages("consume", name)
 
+    def add_partitions(self, name, count):
+        self.run("channel", "alter", name, f"--partitions={count}")
+
+    def trim(self, name, position):
+        self.run("channel", "trim", name, "--before", position_text(position), "--yes")
+
     def delete(self, name):
         self.run("channel", "delete", name, "--yes")
 

@@ -15,7 +15,7 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, OffsetSpec
+from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, OffsetSpec
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 
 REASONS = {
@@ -173,6 +173,17 @@ class KafkaClient(Client):
                     _check(message.error())
                     found.append(_pair(message))
         return found
+
+    def add_partitions(self, name, count):
+        self._change(lambda admin: admin.create_partitions([NewPartitions(name, count)]))
+
+    def trim(self, name, position):
+        def work(admin):
+            places = [TopicPartition(name, *at) for at in _offsets(admin, name, position).items()]
+            for future in admin.delete_records(places).values():
+                future.result()
+
+        self._ask(work)
 
     def delete(self, name):
         self._change(lambda admin: admin.delete_topics([name]))

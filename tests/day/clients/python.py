@@ -96,6 +96,14 @@ class AsyncioClient(Client):
         return [_pair(message) async for message in channel.consume(end="tail")]
 
     @_asyncio_step
+    async def add_partitions(self, client, name, count):
+        await client.alter_channel(name, partitions=count)
+
+    @_asyncio_step
+    async def trim(self, client, name, position):
+        await (await client.open_channel(name)).trim(position)
+
+    @_asyncio_step
     async def delete(self, client, name):
         await client.delete_channel(name)
 
@@ -160,6 +168,14 @@ class BlockingClient(Client):
     @_blocking_step
     def consume(self, client, name):
         return list(map(_pair, client.open_channel(name).consume(end="tail")))
+
+    @_blocking_step
+    def add_partitions(self, client, name, count):
+        client.alter_channel(name, partitions=count)
+
+    @_blocking_step
+    def trim(self, client, name, position):
+        client.open_channel(name).trim(position)
 
     @_blocking_step
     def delete(self, client, name):
