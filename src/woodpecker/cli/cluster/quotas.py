@@ -147,5 +147,5 @@ def _change(ctx: typer.Context, names: str, quota: Quota, text: str, hint: str) 
             raise NotFound(f"there is no quota for {names!r}; {hint}")
         return users.with_quota(before, names, quota)
 
-    change(ctx, decide, text)
+    change(ctx, decide, text, waits=True)
     return replaced
