@@ -183,7 +183,7 @@ class Restart(Step):
     async def run(self, trial):
         _note_leader_change(trial)
         if self.kill:
-            trial.cluster.kill(self.member)
+            await trial.cluster.kill(self.member)
         else:
             await trial.cluster.stop(self.member)
         await trial.cluster.start()

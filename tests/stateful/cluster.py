@@ -24,11 +24,18 @@ from woodpecker.testing.internal.stream_sim.town import Town, serve
 from woodpecker.testing.sim.weather import Weather
 
 LARGE_BYTES = 3_000
-# A new leader's ticks can be this far ahead of the clock.
-TICK_STEP_S = DEFAULTS.tick_step_us / 1e6
+# A leader that takes over sooner than this has ticks ahead of the clock, so times would be inexact.
+TICK_STEP_S = 3
+# The time that new leaders get to finish what a crash has interrupted.
+RECOVERY_S = 5
 
 _SETTINGS = replace(
-    DEFAULTS, beat_ms=2_000, session_ttl_ms=6_000, chunk_from_bytes=2_000, chunk_bytes=1_000
+    DEFAULTS,
+    beat_ms=2_000,
+    session_ttl_ms=6_000,
+    chunk_from_bytes=2_000,
+    chunk_bytes=1_000,
+    tick_step_us=TICK_STEP_S * 1_000_000,
 )
 _EAGER_ARCHIVE = {
     "archive_interval_ms": 3_000,
@@ -90,7 +97,7 @@ class Cluster:
                 owners = [one for side in sides for one in side.member.node.owners.values()]
                 if 0 < len(await self._logs()) <= sum(one.serving is not None for one in owners):
                     break
-        await asyncio.sleep(TICK_STEP_S)
+        await asyncio.sleep(RECOVERY_S)
 
     async def _logs(self):
         return (await self._console.ask(DescribeCluster(), "describe the cluster")).pchannels
@@ -99,10 +106,15 @@ class Cluster:
         machines = list(self._members.values())
         return machines if member is None else [machines[member % len(machines)]]
 
-    def kill(self, member=None):
-        """Kill one member, or all of them."""
+    async def kill(self, member=None):
+        """Kill one member, or all of them. The others pause for ``TICK_STEP_S``."""
         for machine in self._chosen(member):
             machine.kill()
+        for machine in self._members.values():
+            machine.process.stop()
+        await asyncio.sleep(TICK_STEP_S)
+        for machine in self._members.values():
+            machine.process.wake()
 
     async def stop(self, member=None):
         """Shut one member down in order, or all of them."""
@@ -127,7 +139,7 @@ class Cluster:
 
     async def close(self):
         await self._console.close()
-        self.kill()
+        await self.kill()
 
     async def get(self, path, **query):
         """Answer a request to the console's API. Only HTTP and the login are left out."""
