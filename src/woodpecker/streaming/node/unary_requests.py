@@ -167,22 +167,13 @@ async def _await_level(leader: PchannelLeader) -> None:
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:
-    """Write a control record and wait until it is acknowledged.
-
-    Raises:
-        Refused: MOVED or UNKNOWN. The writer's error is translated into what the client should do.
-        InvalidRequest: the request does not fit into a record.
-    """
+    """Write a control record and wait until it is acknowledged. Raises: Refused."""
+    meta = leader.write_record(write.body, vcid=write.vcid, payload=payload)
+    leader.timers.decided()
+    if isinstance(write.body, Broadcast):
+        leader.context.quotas.wrote(leader.name, leader.sequencer.fold, write.vcid, len(payload))
     try:
-        meta = leader.sequencer.write_entry(write.body, vcid=write.vcid, payload=payload)
-        leader.timers.decided()
-        if isinstance(write.body, Broadcast):
-            leader.context.quotas.wrote(
-                leader.name, leader.sequencer.fold, write.vcid, len(payload)
-            )
         await leader.written(meta)
-    except InvalidRequest:  # nothing was changed
-        raise
     except WoodpeckerError as error:
         raise Refused(refusal_of(error)) from error
     return meta
