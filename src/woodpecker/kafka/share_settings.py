@@ -8,9 +8,10 @@ from collections.abc import Mapping
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core import inheritance
 from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS
 
-OFFSET_RESET = "share.auto.offset.reset"
+OFFSET_RESET = inheritance.OFFSET_RESET
 LOCK_MS = "share.record.lock.duration.ms"
 ISOLATION = "share.isolation.level"
 DELIVERY_LIMIT = "share.delivery.count.limit"
@@ -25,7 +26,9 @@ SETTINGS = {
     ISOLATION: Setting(
         Effect.APPLIED, Type.STRING, READ_COMMITTED, words=(READ_COMMITTED, "read_uncommitted")
     ),
-    DELIVERY_LIMIT: Setting(Effect.APPLIED, Type.INT, "5", least=1),
+    DELIVERY_LIMIT: Setting(
+        Effect.APPLIED, Type.INT, str(inheritance.SHARE_DEFAULTS.max_deliveries), least=1
+    ),
     SESSION_MS: Setting(Effect.APPLIED, Type.INT, "45000", least=1_000),
     HEARTBEAT_MS: Setting(Effect.APPLIED, Type.INT, "3000", least=100),
 }

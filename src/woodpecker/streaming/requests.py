@@ -255,12 +255,14 @@ class ScopeSubscription(Request["Channel"]):
 
     It is refused with LATER while subscriptions are being copied to new partitions. Partitions
     beyond those in the reply will therefore inherit what the caller did before it asked [C152].
+    With ``completes``, added partitions first get any subscription of the channel that they lack.
     """
 
     name: str
     vcid: int
     subscription: str
     is_single: bool = False
+    completes: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,11 +15,14 @@ from tests.unit.streaming.test_colon_names import service
 import woodpecker as wp
 from woodpecker.errors import AlreadyExists, Fenced, InvalidRequest
 from woodpecker.streaming import Where
+from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.places import parse_start
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.requests import ChangeChannel, OpenCursor
+from woodpecker.streaming.work_frames import OpenShared
 from woodpecker.testing.virtual import on_virtual_time
 
 ALL = list(range(40))
@@ -232,8 +235,11 @@ async def test_a_repeated_growth_drops_the_copies_that_are_outdated(shared, monk
         assert (await old.lag("s")).messages == len(ALL)
 
 
+@pytest.mark.parametrize("is_opened", [False, True])
 @on_virtual_time
-async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_grown(monkeypatch):
+async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_grown(
+    monkeypatch, is_opened
+):
     async def copy_nothing(*_):
         return None
 
@@ -253,9 +259,23 @@ async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_
             assert await places(channel) == [0, 1]
             await town.stop("c")
         await town.start("c")
-        await asyncio.sleep(10)
+        await (client.open_channel("c") if is_opened else asyncio.sleep(10))
         assert [(await channel.lag(name)).messages for name in "sq"] == [len(ALL)] * 2
         assert await places(channel, "single") == [0]
+
+
+@both_kinds
+@on_virtual_time
+async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_handle(shared):
+    async with an_old_handle() as (admin, old):
+        grown = await admin.alter_channel("c", partitions=4)
+        for part in map(old.partition, (1, 0)):
+            fields = {"pchannel": part.pchannel, "vcid": part.vcid, "start": parse_start("latest")}
+            request = OpenShared(name="s", **fields) if shared else OpenCursor(cursor="s", **fields)
+            await ask_owner(admin.environment, part.pchannel, request, "subscribe")
+        await send(grown)
+        await asyncio.sleep(15)
+        assert (await grown.lag("s")).messages == len(ALL)
 
 
 @pytest.mark.parametrize("seed", seeds(40, fast=3))

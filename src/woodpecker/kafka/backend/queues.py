@@ -26,8 +26,10 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import (
     ChangeQueue,
@@ -116,7 +118,16 @@ class ShareQueues:
         async def remove(channel: Channel, _index: int) -> None:
             await self._ask(RemoveQueue(**_place(channel, group)))
 
-        await self._in_partitions(topic, vcid, remove)
+        async def remove_first(channel: Channel, index: int) -> None:
+            await remove(channel, index)
+            try:
+                await Layout(self._env, [channel], is_whole=False).settle(group, waits=True)
+            except WoodpeckerError as error:
+                raise refused_by(error) from error
+
+        # Partition 0 comes first, because added partitions inherit from it [C152].
+        await self._in_partitions(topic, vcid, remove_first, [0])
+        await self._in_partitions(topic, vcid, remove, range(1, MOST_PARTITIONS))
 
     async def attach(self, group: str, topic: str, index: int, vcid: int) -> QueueWorker:
         """Become a worker of the group's queue in a partition that this member leads."""

@@ -99,6 +99,13 @@ class Layout:
             await self._grow_to(found)
         return self.partitions
 
+    async def added_beyond(self, count: int, subscription: str) -> Sequence[ChannelInfo]:
+        """Return the further partitions in which to open a subscription that ``count`` have.
+
+        Repeat this until there are none: a growth may pass over a subscription with gaps [C152].
+        """
+        return (await self.settle(subscription, waits=False))[count:] if self.is_whole else ()
+
     @property
     def is_first_alone(self) -> bool:
         """Whether the handle is for partition 0, and not for its whole channel."""

@@ -106,9 +106,10 @@ async def open_everywhere(
             await layout.confine(request.name)
         await open_all(env, others, request)
         state, done = await _open_with_target(env, first, request), 1 + len(others)
-    partitions = await layout.settle(request.name, waits=False) if layout.is_whole else [first]
-    await _inherit(env, partitions[done:], request, state)
-    return state, partitions
+    while added := await layout.added_beyond(done, request.name):
+        await _inherit(env, added, request, state)
+        done += len(added)
+    return state, layout.partitions[:done]
 
 
 async def _inherit(

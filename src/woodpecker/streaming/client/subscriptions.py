@@ -97,8 +97,7 @@ class Subscription:
                 return self
             try:
                 await self._open_known()
-                if self._layout.is_whole:
-                    await self._layout.settle(self.name, waits=False)
+                while await self._layout.added_beyond(self._open_count, self.name):
                     await self._open_added()
             except BaseException:
                 # Nothing has been delivered, so the caller may try again with new parts.

@@ -27,7 +27,7 @@ from woodpecker.streaming.core import reconciling, topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
-from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.metadata.features import find_level
@@ -109,7 +109,14 @@ class Changes:
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
         try:
             known = await self._directory.recall(request.name)
-            if (wanted := decide(known)) == known:
+            wanted = decide(known)
+            if request.completes and wanted.partitions > 1:
+                last = await self._directory.recall(
+                    partition_name(wanted.name, wanted.partitions - 1)
+                )
+                if last is not None and await self._inheriting.may_lack_any(wanted, last):
+                    await self._inheriting.cover(wanted)
+            if wanted == known:
                 return wanted
             try:
                 return (await self._records.change(VCHANNELS.key(request.name), decide)).record

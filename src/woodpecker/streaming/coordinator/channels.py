@@ -53,6 +53,7 @@ from woodpecker.streaming.requests import (
 VCID_BLOCK = 1_000
 LIST_LIMIT = 10_000
 FINISH_AT_ONCE = 16
+COVER_WAIT_MS = 5_000.0
 FINISH_AGAIN_MS = 2_000.0
 
 Reply = TypeVar("Reply")
@@ -93,6 +94,7 @@ class ChannelManager:
         self._placing = Placing(context.runtime, pchannels, limit, maker)
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
+        self._cover_due_ms: dict[str, float] = {}
         self._directory = Directory(context, announce)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self._partitions = Partitions(
@@ -115,9 +117,29 @@ class ChannelManager:
 
     async def locate(self, request: Locate) -> Channels:
         """Return those of the named channels that exist. Raises: Unavailable."""
-        look = self._directory.recall if request.cached else self._directory.load
+        look = self._directory.recall if request.cached else self._open
         found = await asyncio.gather(*map(look, request.names))
         return Channels(channels=[_told(record) for record in found if record is not None])
+
+    async def _open(self, name: str) -> VchannelRecord | None:
+        record = await self._directory.load(name)
+        if record is not None:
+            await self._await_cover(record)
+        return record
+
+    async def _await_cover(self, record: VchannelRecord) -> None:
+        """Complete the subscriptions of an earlier version's channel before a client uses them.
+
+        If a log is down, only the callers of the first few seconds wait for that.
+        """
+        if record.covered or not needs_cover(record):
+            return
+        name, now_ms = record.name, self._runtime.monotonic_ms()
+        if name not in self._cover_due_ms:
+            self._cover_due_ms[name] = now_ms + COVER_WAIT_MS
+            self._changes.to_repair[name] = None
+            self._jobs.start(f"repair channel {name}", self._changes.repair(name))
+        await self._jobs.wait(f"repair channel {name}", max(self._cover_due_ms[name] - now_ms, 0))
 
     async def list(self, request: ListChannels) -> Channels:
         """Return one page of channels, sorted by name. Raises: Unavailable."""
@@ -159,6 +181,7 @@ class ChannelManager:
         await self._check_hides_nothing(request.name)
         made = await self._made(request)
         if request.exist_ok or (request.request and made.request == request.request):
+            await self._await_cover(made)
             return _told(made)
         raise _refused(
             ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"

@@ -63,6 +63,16 @@ class Inheriting:
 
         return (await self._records.change(VCHANNELS.key(topic.name), decide)).record
 
+    async def may_lack_any(self, topic: VchannelRecord, last: VchannelRecord) -> bool:
+        """Return whether the last partition was added and lacks a subscription of the first.
+
+        For a channel that has never grown, this makes no request to the store.
+        """
+        if await self._created_at(last) <= await self._created_at(topic):
+            return False
+        in_first, in_last = await self._list([topic, last])
+        return not in_first.keys() <= in_last.keys()
+
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
         by_name = {one.name: one for one in (topic, *await self._partitions.of(topic))}
         try:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 
@@ -42,6 +44,13 @@ class Jobs:
         task = self._runtime.spawn(self._run(name, work), name)
         self._tasks[name] = task
         return True
+
+    async def wait(self, name: str, timeout_ms: float) -> None:
+        """Wait until the job of this name has ended, but no longer than ``timeout_ms``."""
+        if name in self._tasks:
+            with suppress(TimeoutError, Stopped):
+                async with asyncio.timeout(timeout_ms / 1000):
+                    await result_of(self._tasks[name])
 
     async def stop(self) -> None:
         """End all of them; no other begins."""

@@ -5,7 +5,10 @@
 - [C151] New partitions get exactly those subscriptions before clients learn of them. Afterwards the
   coordinator adds any that were created meanwhile, and only then records the partitions as covered.
 - [C152] A client that has created, changed or deleted a subscription in partition 0 waits until no
-  copy is under way, and then does the same in all partitions that exist.
+  copy is under way, and then does the same in all partitions that exist. It repeats a creation
+  until the number of partitions stays the same.
+- [C153] After a restore, a share group that begins at the latest message has a queue in each of its
+  partitions. One that the backup lacks begins at the restored end.
 """
 
 from __future__ import annotations
@@ -14,9 +17,14 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.share_groups import ShareGroup
 
 MOST_SINGLES = 1_000  # keeps the channel's record small
+OFFSET_RESET = "share.auto.offset.reset"
+# A group applies its own settings when its first member returns.
+SHARE_DEFAULTS = QueueSettings(max_deliveries=5, holds=False)
 
 Definition = TypeVar("Definition")
 
@@ -70,3 +78,32 @@ def scoped(record: VchannelRecord, name: str, *, is_single: bool) -> VchannelRec
     if is_single and record.covered <= 1:
         names.add(name)
     return replace(record, single_subscriptions=tuple(sorted(names)))
+
+
+def missing_queues(
+    groups: Mapping[str, ShareGroup],
+    queues: Mapping[tuple[int, str], QueueSettings],
+    channels: Mapping[str, VchannelRecord],
+) -> dict[tuple[int, str], QueueSettings]:
+    """Return the queues that a restore must create at the end of their partitions [C153].
+
+    A group that started during a backup is missing from the logs that were copied before. It would
+    create those queues only when a member returns, and skip what was sent until then.
+    """
+    missing: dict[tuple[int, str], QueueSettings] = {}
+    for name, group in groups.items():
+        if group.settings.get(OFFSET_RESET, "latest").strip().lower() != "latest":
+            continue
+        for topic, known in group.topics.items():
+            first = channels.get(topic)
+            if first is None or first.vcid != known.vcid:
+                continue
+            names = [
+                partition_name(topic, at) for at in range(known.partitions or first.partitions)
+            ]
+            keys = [(channels[one].vcid, name) for one in names if one in channels]
+            settings = next((queues[key] for key in keys if key in queues), SHARE_DEFAULTS)
+            # A queue of native workers is completed from the beginning of a partition [C93].
+            if not settings.holds:
+                missing |= {key: settings for key in keys if key not in queues}
+    return missing

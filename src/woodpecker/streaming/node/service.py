@@ -21,11 +21,13 @@ from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
+from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
@@ -131,6 +133,7 @@ class StreamingNode:
         self.lost = asyncio.Event()  # set when another process has taken this node's id
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
+        self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._client = client
         self._session = StreamNodeSession(
             records,
@@ -259,6 +262,7 @@ class StreamingNode:
 
     async def _close_owners(self) -> None:
         await self._dead_letters.close()
+        await self._new_subscriptions.close()
         await self._billing.stop()
         for owner in list(self._owners.values()):
             await owner.close()
@@ -355,7 +359,18 @@ class StreamingNode:
             leader, channel_authorizer.check(request, leader.sequencer.fold)
         )
         channel_authorizer.note_done(request, leader.sequencer.fold)
+        self._note_subscription(leader, request, reply)
         return reply
+
+    def _note_subscription(self, leader: PchannelLeader, request: object, reply: object) -> None:
+        """Have the coordinator check a subscription that this request may have created."""
+        match request, reply:
+            case (
+                requests.OpenCursor(attach=True, vcid=vcid),
+                requests.CursorState(generation=1),
+            ) | (work_frames.OpenShared(start=Start(), vcid=vcid), _):
+                if (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
+                    self._new_subscriptions.note(vcid, channel.name)
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
         leader, channel_authorizer = (

@@ -20,7 +20,8 @@ from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core import archive, reconciling
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.queue_records import QueueProgress
+from woodpecker.streaming.core.inheritance import missing_queues
+from woodpecker.streaming.core.queue_records import QueueProgress, QueueRow, QueueSettings
 from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
@@ -38,6 +39,7 @@ from woodpecker.streaming.core.restoring import (
     subscription_within,
     with_letters_unsent,
 )
+from woodpecker.streaming.core.share_groups import ShareGroup
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.read.log_batch import pieces_of
@@ -69,11 +71,13 @@ class Prepared:
     Attributes:
         channels: the records to store, by name.
         ends: the next offset of each channel, by vcid.
+        queues: the settings of the queues that share groups lack, by vcid and name.
         broken: an error for each log that no leader could open.
     """
 
     channels: Mapping[str, VchannelRecord]
     ends: Mapping[int, int]
+    queues: Mapping[tuple[int, str], QueueSettings]
     broken: Sequence[Corrupt]
 
 
@@ -104,6 +108,8 @@ class Restoring:
         ends = {one.vcid: 0 for one in channels if one.state is not Life.DELETED}
         held: dict[int, reconciling.Retention] = {}
         deleted: set[int] = set()
+        groups: dict[str, ShareGroup] = {}
+        queues: dict[tuple[int, str], QueueSettings] = {}
         usable: list[CopiedLog] = []
         broken: list[Corrupt] = []
         for copied in logs:
@@ -121,8 +127,11 @@ class Restoring:
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             held |= reconciling.retention_in(fold)
             deleted |= fold.deleted
+            groups |= fold.share_groups
+            queues |= {key: row.settings for key, row in fold.queues.items()}
         marked = {one.name: one for one in reconciling.marked_records(channels, held, deleted)}
-        prepared = Prepared(channels=marked, ends=ends, broken=broken)
+        missing = missing_queues(groups, queues, marked)
+        prepared = Prepared(channels=marked, ends=ends, queues=missing, broken=broken)
         # Folds can be large, so each log is folded a second time instead of being kept in memory.
         for copied in usable:
             await self._correct(copied, prepared, next_vcid)
@@ -139,6 +148,7 @@ class Restoring:
         _follow_records(fold, prepared.channels, next_vcid)
         await _rewind_subscriptions(log, fold)
         await _unsend_letters(copied, fold)
+        _add_queues(fold, prepared.queues)
         self._renew_queues(fold)
         _rewind_groups(fold, prepared.ends)
         remove_group_members(fold, self._runtime.now_us())
@@ -269,6 +279,13 @@ def _rewind_groups(fold: Fold, ends: Mapping[int, int]) -> None:
             "it continues at the end of the restored partitions",
             group,
         )
+
+
+def _add_queues(fold: Fold, missing: Mapping[tuple[int, str], QueueSettings]) -> None:
+    for (vcid, name), settings in missing.items():
+        if vcid in fold.offsets:
+            end = fold.offsets[vcid].next
+            fold.queues[vcid, name] = QueueRow(settings=settings, generation=0, first=end)
 
 
 async def _check_archive(log: Log, fold: Fold) -> None:

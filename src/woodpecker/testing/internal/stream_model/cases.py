@@ -7,6 +7,7 @@ from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
+from woodpecker.testing.internal.stream_model.growth import GROWTH
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
 from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
@@ -27,6 +28,7 @@ PARTS = (
     CONSUMERS,
     RECORDS,
     COMPACTED,
+    GROWTH,
     RESTORES,
     TRANSACTIONS,
     ARCHIVE,
