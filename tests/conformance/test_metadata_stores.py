@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
+from tests.conformance.patience import patient_settings
 
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
@@ -17,7 +18,6 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.conformance.metadata_store import MetadataStoreSuite
 from woodpecker.testing.servers.etcd import EtcdCluster
 
@@ -69,7 +69,7 @@ class TestObjectsOnS3(MetadataStoreSuite):
         url = seaweed.url(prefix=f"metadata/{next(self.prefixes)}")
         keys = {"access_key_id": seaweed.ACCESS_KEY, "secret_access_key": seaweed.SECRET_KEY}
         return lambda: ObjectMetadata(
-            CloudObjectStore(parse_store_url(url, **keys), RUNTIME), RUNTIME
+            CloudObjectStore(patient_settings(url, **keys), RUNTIME), RUNTIME
         )
 
 

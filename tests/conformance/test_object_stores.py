@@ -8,13 +8,13 @@ from typing import ClassVar
 
 import pytest
 import pytest_asyncio
+from tests.conformance.patience import patient_settings
 
 from woodpecker.errors import NotFound, Unavailable
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.conformance.object_store import CreatingStoreSuite, ObjectStoreSuite
 from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
 from woodpecker.testing.servers.forbidding import ForbiddingProxy
@@ -57,7 +57,7 @@ class TestS3(ObjectStoreSuite):
     def open_store(self, seaweed):
         url = seaweed.url(prefix=f"conformance/{next(self.prefixes)}")
         keys = {"access_key_id": seaweed.ACCESS_KEY, "secret_access_key": seaweed.SECRET_KEY}
-        return lambda: CloudObjectStore(parse_store_url(url, **keys), RUNTIME)
+        return lambda: CloudObjectStore(patient_settings(url, **keys), RUNTIME)
 
 
 @pytest.mark.integration
@@ -68,7 +68,7 @@ class TestAzure(ObjectStoreSuite):
     def open_store(self, azurite):
         url = azurite.url(prefix=f"conformance/{next(self.prefixes)}")
         keys = {"account": azurite.ACCOUNT, "account_key": azurite.ACCOUNT_KEY}
-        return lambda: CloudObjectStore(parse_store_url(url, **keys), RUNTIME)
+        return lambda: CloudObjectStore(patient_settings(url, **keys), RUNTIME)
 
 
 @pytest.mark.integration
@@ -82,7 +82,7 @@ class TestGcs(ObjectStoreSuite):
 
     @pytest.fixture
     def open_store(self, gcs):
-        return lambda: CloudObjectStore(parse_store_url(gcs.url("conformance")), RUNTIME)
+        return lambda: CloudObjectStore(patient_settings(gcs.url("conformance")), RUNTIME)
 
 
 @pytest.mark.integration
@@ -104,7 +104,7 @@ class ForbiddingSuite(CreatingStoreSuite):
     def open_store(self, seaweed, service):
         url = f"{self.scheme}://bucket/{self.scheme}/{next(self.prefixes)}"
         keys = {"access_key_id": seaweed.ACCESS_KEY, "secret_access_key": seaweed.SECRET_KEY}
-        settings = parse_store_url(url, endpoint=service.endpoint, **keys)
+        settings = patient_settings(url, endpoint=service.endpoint, **keys)
         return lambda: CloudObjectStore(settings, RUNTIME)
 
 

@@ -8,6 +8,7 @@ import os
 import sys
 
 import pytest
+from tests.conformance.patience import patient_settings
 
 from woodpecker.errors import (
     AlreadyExists,
@@ -19,7 +20,6 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.conformance.object_store import listing, read, stream
 from woodpecker.testing.servers.fault_proxy import Fault, FaultProxy, FaultRule
 from woodpecker.testing.servers.rclone import RcloneServer
@@ -43,7 +43,7 @@ async def make(seaweed):
 
     def make_store(endpoint=seaweed.endpoint, bucket="bucket", **options):
         url = f"s3://{bucket}/{prefix}"
-        settings = parse_store_url(url, **{"endpoint": endpoint, **KEYS, **options})
+        settings = patient_settings(url, **{"endpoint": endpoint, **KEYS, **options})
         stores.append(CloudObjectStore(settings, RUNTIME))
         return stores[-1]
 
@@ -216,7 +216,7 @@ async def test_etags_can_be_sent_without_quotes(make, proxy):
 async def test_the_server_keeps_acknowledged_objects_over_a_kill(tmp_path):
     server = SeaweedServer(tmp_path / "own")
     await server.start()
-    settings = parse_store_url(server.url(), **KEYS)
+    settings = patient_settings(server.url(), **KEYS)
     store = CloudObjectStore(settings, RUNTIME)
     try:
         for number in range(20):
@@ -241,7 +241,7 @@ from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.url import parse_store_url
 
 async def main():
-    store = CloudObjectStore(parse_store_url(sys.argv[1]), SystemRuntime())
+    store = CloudObjectStore(parse_store_url(sys.argv[1], first_timeout_ms=60_000), SystemRuntime())
     await store.create(sys.argv[2], b"x")
 
 asyncio.run(main())

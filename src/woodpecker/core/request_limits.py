@@ -11,7 +11,6 @@ import math
 
 from msgspec import Struct
 
-FIRST_TRY_MS = 2_000.0
 FIRST_TRY_MS_PER_MIB = 200.0
 SECOND_TRY_MS_PER_MIB = 16_000.0
 GROWTH = 4.0
@@ -36,23 +35,24 @@ class Slowness(Struct, frozen=True, gc=False):
         """Return what is left of the factor."""
         return max(1.0, self.factor * math.exp2((self.at_ms - now_ms) / HALF_LIFE_MS))
 
-    def after_success(self, *, latency_ms: float, size_bytes: int, now_ms: float) -> Slowness:
-        """Learn from a try that has succeeded."""
-        factor = MARGIN * latency_ms / _first_try_ms(size_bytes)
+    def after_success(self, *, latency_ms: float, usual_ms: float, now_ms: float) -> Slowness:
+        """Learn from a try that has succeeded. ``usual_ms`` is the ``first_try_ms`` of its size."""
+        factor = MARGIN * latency_ms / usual_ms
         return Slowness(factor, now_ms) if factor > self.factor_at(now_ms) else self
 
 
-def time_limit_ms(size_bytes: int, *, timeouts: int, slowness: float) -> float:
+def time_limit_ms(size_bytes: int, *, base_ms: float, timeouts: int, slowness: float) -> float:
     """Return how long a try may take, if ``timeouts`` earlier ones have run out of time."""
-    limit_ms = _first_try_ms(size_bytes) * slowness
+    limit_ms = first_try_ms(size_bytes, base_ms) * slowness
     if timeouts == 0:
         return limit_ms
     second_ms = GROWTH * limit_ms + SECOND_TRY_MS_PER_MIB * size_bytes / (1 << 20)
     return second_ms * GROWTH ** min(timeouts - 1, 30)
 
 
-def _first_try_ms(size_bytes: int) -> float:
-    return FIRST_TRY_MS + FIRST_TRY_MS_PER_MIB * size_bytes / (1 << 20)
+def first_try_ms(size_bytes: int, base_ms: float) -> float:
+    """Return how long a first try may take on a link that is not known to be slow."""
+    return base_ms + FIRST_TRY_MS_PER_MIB * size_bytes / (1 << 20)
 
 
 class ThrottleWindow(Struct, frozen=True, gc=False):

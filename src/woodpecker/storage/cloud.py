@@ -81,7 +81,9 @@ class CloudObjectStore:
         self._proven: set[Feature] = set()
         self._runtime = runtime
         self._env = os.environ if env is None else env
-        self._policy = RequestPolicy(runtime, settings.timeout_ms)
+        self._policy = RequestPolicy(
+            runtime, first_timeout_ms=settings.first_timeout_ms, timeout_ms=settings.timeout_ms
+        )
         self._session = CloudSession(settings, runtime, self._env, retries=0)
         self._has_conditions = settings.scheme not in cloud_forbidding.SERVICES
         self._creates = (

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Literal, TypeVar
 
-from woodpecker.core.request_limits import Slowness, ThrottleWindow, time_limit_ms
+from woodpecker.core.request_limits import Slowness, ThrottleWindow, first_try_ms, time_limit_ms
 from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.cloud_errors import SDK_ERRORS, take_apart
@@ -82,11 +82,13 @@ class RequestPolicy:
     """Sends the requests to one bucket. Use it on one event loop.
 
     Args:
+        first_timeout_ms: the limit for the first try of a small request.
         timeout_ms: no try takes longer than this.
     """
 
-    def __init__(self, runtime: Runtime, timeout_ms: float) -> None:
+    def __init__(self, runtime: Runtime, *, first_timeout_ms: float, timeout_ms: float) -> None:
         self._runtime = runtime
+        self._first_timeout_ms = first_timeout_ms
         self._timeout_ms = timeout_ms
         # Records have windows of their own. A heartbeat must not wait behind large uploads, and a
         # record that is rewritten too often must not slow down the blocks.
@@ -157,7 +159,9 @@ class RequestPolicy:
         else:
             traffic.window = traffic.window.after_success()
             traffic.slowness = traffic.slowness.after_success(
-                latency_ms=clock() - sent_ms, size_bytes=request.size_bytes, now_ms=clock()
+                latency_ms=clock() - sent_ms,
+                usual_ms=first_try_ms(request.size_bytes, self._first_timeout_ms),
+                now_ms=clock(),
             )
             return result
         finally:
@@ -174,7 +178,12 @@ class RequestPolicy:
 
     def _limit_ms(self, request: BucketRequest) -> float:
         slowness = self._traffic_of(request).slowness.factor_at(self._runtime.monotonic_ms())
-        limit_ms = time_limit_ms(request.size_bytes, timeouts=request.timeouts, slowness=slowness)
+        limit_ms = time_limit_ms(
+            request.size_bytes,
+            base_ms=self._first_timeout_ms,
+            timeouts=request.timeouts,
+            slowness=slowness,
+        )
         return min(limit_ms, self._timeout_ms)
 
     def _traffic_of(self, request: BucketRequest) -> _Traffic:

@@ -13,10 +13,12 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import Feature, ObjectStore
 from woodpecker.storage.cloud_policy import TRIES
+
+PATIENCE_MS = 30_000
 
 
 class DeleteRefused(InvalidRequest):
@@ -59,21 +61,20 @@ class _Probe:
 
     async def write(self, data: bytes, etag: str | None = None) -> str | None:
         """Create the object, or replace version ``etag``. Return its etag, or None if refused."""
-        tries = 0
+        backoff = Backoff(self._runtime, timeout_ms=PATIENCE_MS)
+        while True:
+            try:
+                if etag is None:
+                    return await self._store.create(self._key, data)
+                return await self._store.replace(self._key, data, etag=etag)
+            except (AlreadyExists, Conflict):
+                return await self._etag_if_holds(data) if backoff.failures else None
+            except (OutcomeUnknown, Unavailable):
+                if backoff.failures + 1 == TRIES or backoff.is_overdue():
+                    raise
+                await backoff.pause()
 
-        async def attempt() -> str:
-            nonlocal tries
-            tries += 1
-            if etag is None:
-                return await self._store.create(self._key, data)
-            return await self._store.replace(self._key, data, etag=etag)
-
-        with suppress(AlreadyExists, Conflict):
-            return await with_retries(
-                self._runtime, attempt, OutcomeUnknown, Unavailable, tries=TRIES
-            )
-        if tries == 1:
-            return None
+    async def _etag_if_holds(self, data: bytes) -> str | None:
         # An earlier try may have taken effect, and be the reason for the refusal.
         found, info = await self._store.get(self._key)
         return info.etag if found == data else None

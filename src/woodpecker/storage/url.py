@@ -23,7 +23,7 @@ OptionValue = str | int | bool
 
 _CLOUD = (
     "endpoint", "allow_http", "ca_file", "anonymous", "storage_class", "timeout_ms",
-    "sorted_listing", "connect_timeout_ms",
+    "sorted_listing", "connect_timeout_ms", "first_timeout_ms",
 )  # fmt: skip
 _KEYS = ("access_key_id", "secret_access_key", "session_token")
 OPTIONS: Mapping[Scheme, tuple[str, ...]] = {
@@ -53,6 +53,7 @@ class StoreSettings:
     anonymous: bool = False  # do not sign requests
     storage_class: str = ""  # for long-lived objects only
     timeout_ms: int = 60_000  # one whole request
+    first_timeout_ms: int = 2_000  # the first try of a small request
     connect_timeout_ms: int = 5_000
     region: str = ""
     virtual_host: bool = False  # bucket in the host name instead of the path

@@ -60,6 +60,7 @@ async def test_the_limit_grows_with_the_size_and_each_try_up_to_the_setting(buck
     assert [round(await seconds_to_time_out(store, "a")) for _ in range(4)] == [2, 8, 32, 40]
     assert len(bucket.requests) == 4
     assert await seconds_to_time_out(store, "b", 32 * MIB) == pytest.approx(8.4)
+    assert await seconds_to_time_out(bucket.open(first_timeout_ms=30_000), "c") == pytest.approx(30)
 
 
 @on_virtual_time

@@ -52,6 +52,8 @@ async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -
         channel = await streaming.create_channel("orders")
         async with channel.producer() as producer:
             await producer.send(b"first")
+            # The coordinator may still be completing the record of the new channel.
+            await runtime.sleep_ms(5 * SECOND_MS)
             bucket.refused.clear()
             await runtime.sleep_ms(MINUTES * 60 * SECOND_MS)
             assert not bucket.refused
