@@ -168,10 +168,17 @@ class RequestPolicy:
             traffic.leave()
 
     async def _within_limit(self, request: BucketRequest, attempt: Callable[[], Awaitable[T]]) -> T:
+        task = asyncio.current_task()
+        assert task is not None
+        cancellations = task.cancelling()
+        timer = request.timer = asyncio.timeout(self._limit_ms(request) / 1000)
         try:
-            async with asyncio.timeout(self._limit_ms(request) / 1000) as request.timer:
+            async with timer:
                 return await attempt()
-        except TimeoutError:
+        except (TimeoutError, asyncio.CancelledError):
+            # Before Python 3.11.3, a timeout in the cleanup of a cancelled task is a CancelledError.
+            if not timer.expired() or task.cancelling() > cancellations:
+                raise
             text = f"the request timed out after {self._limit_ms(request):.0f} ms"
             request.timeouts += 1
             raise TimeoutError(text) from None

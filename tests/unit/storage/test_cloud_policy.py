@@ -75,6 +75,21 @@ async def test_a_read_gives_up_after_its_tries_and_a_missing_object_at_once(buck
 
 
 @on_virtual_time
+async def test_a_request_in_the_cleanup_of_a_cancelled_task_times_out_like_any_other(bucket):
+    async def work():
+        try:
+            await store.create("a", b"")
+        except asyncio.CancelledError:
+            return await seconds_to_time_out(store, "farewell")
+
+    store, bucket.serve = bucket.open(), lambda _: silence()
+    task = asyncio.create_task(work())
+    await asyncio.sleep(1)
+    task.cancel()
+    assert await task == pytest.approx(2)
+
+
+@on_virtual_time
 async def test_a_download_gets_time_for_the_size_that_its_headers_announce(bucket):
     store, bucket.download_s = bucket.open(), 4
     await store.create("a", bytes(16 * MIB))
