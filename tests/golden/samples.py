@@ -16,6 +16,7 @@ from tests.golden import (
     share_samples,
     start_samples,
     stream_samples,
+    subscription_samples,
     txn_samples,
 )
 
@@ -364,6 +365,16 @@ BINARY = [
         file="stream-share-columns.v1",
         make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),
         value=share_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-subscription-columns.v1",
+        make=lambda: stream_samples.encode_columns(subscription_samples.COLUMNS),
+        value=subscription_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-subscription-checkpoint.v5",
+        make=lambda: encode_checkpoint(subscription_samples.FOLD),
+        value=subscription_samples.FOLD,
     ),
     Golden(
         file="stream-start-columns.v1",

@@ -50,6 +50,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-remove-member.v1": decode_column,
     "stream-txn-columns.v1": decode_columns,
     "stream-share-columns.v1": decode_columns,
+    "stream-subscription-columns.v1": decode_columns,
+    "stream-subscription-checkpoint.v5": decode_checkpoint,
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,
     "stream-queue-checkpoint.v4": decode_checkpoint,

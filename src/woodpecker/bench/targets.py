@@ -39,6 +39,7 @@ PARTS = (
     "tables",
     "freeing",
     "bill",
+    "subscribers",
     "workers",
     "queues",
     "start",

@@ -100,6 +100,7 @@ class CommitCursor(Request["CursorState"]):
     done: Position  # all below it is acknowledged; with its low
     ranges: tuple[tuple[Position, Position], ...] = ()  # acknowledged above it, inclusive
     reset: bool = False  # done may fall
+    can_wait: bool = False  # the leader may delay it by a second, to save a request to the bucket
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

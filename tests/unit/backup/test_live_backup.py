@@ -185,7 +185,7 @@ async def test_a_group_is_not_restored_beyond_the_end_of_a_partition(tmp_path):
 async def test_a_subscription_is_not_restored_beyond_the_end(
     tmp_path, monkeypatch, is_older_backup
 ):
-    async with one_node() as (cluster, member):
+    async with one_node(level=4) as (cluster, member):
         producer = await produce(cluster, member)
         await producer.put(b"a")
         named = {"pchannel": P, "vcid": VCID, "cursor": "mailer"}

@@ -35,6 +35,8 @@ from woodpecker.streaming.requests import CommitCursor, CursorState, OpenCursor
 EARLIEST = Start(form=StartForm.EARLIEST)
 COMMIT_MS = 1_000.0
 COMMIT_COUNT = 1_000
+# With a shorter timeout, a commit that the leader delays might never be answered in time.
+DELAYABLE_TIMEOUT_MS = 5_000
 IDLE_COMMIT_MS = (
     30_000.0  # of a place that moved by itself: it only frees what is kept for the cursor
 )
@@ -262,13 +264,19 @@ class PartitionSubscription:
     # --- the record ---
 
     async def _commit_always(self) -> None:
+        now_ms = self._env.runtime.monotonic_ms
+        due_ms = now_ms() + COMMIT_MS
+        has_time = self._env.timeout_ms >= DELAYABLE_TIMEOUT_MS
         while True:
             if not self._count:
                 await self._wakeup.wait(IDLE_COMMIT_MS)
-            if 0 < self._count < COMMIT_COUNT:
-                await self._wakeup.wait(COMMIT_MS)
+                due_ms = now_ms() + COMMIT_MS
+            if 0 < self._count < COMMIT_COUNT and (left_ms := due_ms - now_ms()) > 0:
+                await self._wakeup.wait(left_ms)
+            # What is acknowledged during this commit must not wait a whole interval after it.
+            due_ms = now_ms() + COMMIT_MS
             try:
-                await self._commit()
+                await self._commit(can_wait=has_time and self._count < COMMIT_COUNT)
             except Fenced as error:
                 self._over(error)
                 return
@@ -283,7 +291,7 @@ class PartitionSubscription:
                 self._over(error)
                 return
 
-    async def _commit(self) -> None:
+    async def _commit(self, *, can_wait: bool = False) -> None:
         acks, _ = self._opened
         if not self._count and acks.done == self._committed:
             return
@@ -296,6 +304,7 @@ class PartitionSubscription:
             generation=self._state.generation,
             done=done,
             ranges=acks.ranges,
+            can_wait=can_wait,
         )
         what = f"subscription {self.name!r}"
         await ask_owner(self._env, self._info.pchannel, request, what, changes=True)

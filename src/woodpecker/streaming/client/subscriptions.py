@@ -235,8 +235,9 @@ class Subscription:
 
         You can acknowledge messages in any order, and acknowledging one twice does no harm.
 
-        The call returns at once. The acknowledgement is stored within a second, or when the
-        subscription closes. With several partitions, pass the message and not its position.
+        The call returns at once. The acknowledgement is stored within a second, or within two if the
+        service writes directly to a bucket. Closing the subscription stores it at once.
+        With several partitions, pass the message and not its position.
 
         Raises:
             InvalidRequest: This subscription did not deliver the message.

@@ -28,6 +28,7 @@ from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.kept import Marks
 from woodpecker.streaming.core.queue_records import QueueRow
 from woodpecker.streaming.core.share_groups import ShareGroup
+from woodpecker.streaming.core.subscription_records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
@@ -77,6 +78,9 @@ class _Fold(msgspec.Struct, array_like=True):
     queues: list[msgspec.Raw] = []
     share_groups: list[msgspec.Raw] = []
     starts: list[msgspec.Raw] = []
+    subscriptions: list[msgspec.Raw] = []
+    subscriptions_from: int = -1
+    deleted_generation: int = 0
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -102,6 +106,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "queues": msgspec.msgpack.Decoder(tuple[tuple[int, str], QueueRow]).decode,
     "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
     "starts": msgspec.msgpack.Decoder(tuple[int, tuple[int, int]]).decode,
+    "subscriptions": msgspec.msgpack.Decoder(tuple[tuple[int, str], SubscriptionRow]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.

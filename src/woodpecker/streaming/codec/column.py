@@ -23,6 +23,7 @@ from woodpecker.streaming.core import (
     group_members,
     queue_records,
     share_groups,
+    subscription_records,
     txn_records,
 )
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
@@ -228,6 +229,10 @@ _KINDS = (
     _kind(59 | REQUIRED, share_groups.CreateShareGroup),
     _kind(60 | REQUIRED, share_groups.SetSharedTopic),
     _kind(61 | REQUIRED, share_groups.DeleteShareGroup),
+    _kind(70 | REQUIRED, subscription_records.SetSubscription),
+    _kind(71 | REQUIRED, subscription_records.SubscriptionProgress),
+    _kind(72 | REQUIRED, subscription_records.DeleteSubscription),
+    _kind(73 | REQUIRED, subscription_records.SubscriptionsMigrated),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

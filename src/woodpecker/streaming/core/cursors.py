@@ -1,12 +1,13 @@
-"""Records of cursors: who may move one, and what of the log it holds.
+"""The state of an ordinary subscription, and who may change it.
 
-Every change is a compare-and-swap by a node, on behalf of the holder.
+- [C21] Each attach raises the generation, and a commit with an older one is refused. From feature
+  level 5 on, a subscription that is deleted and created again does not reuse a generation.
+- [C22] The log must be kept from the ``low`` of ``done`` on.
+- [C114] A commit that passes no entry of any channel is not written to the log. Its record would
+  move the end of the log and cause the next such commit, so the log would never be idle.
+- The filter never changes. Otherwise the acknowledged ranges would cover undelivered messages.
 
-- [C21] Each attach raises the generation, and whoever comes with an older one is refused.
-- [C22] The log's cursor stands at the ``low`` of ``done``: that is what must be kept of the log.
-- The filter never changes. (What lay between two acknowledged messages of the old filter would never be delivered.)
-
-The whole record lies in the data of the log's cursor, so one compare-and-swap judges all of it.
+``core/tables/subscriptions.py`` says where the state is stored.
 """
 
 from __future__ import annotations
@@ -39,7 +40,13 @@ class CursorRecord:
 
 
 def attached(
-    record: CursorRecord | None, *, start: Position, holder: str, nonce: str, where: Where
+    record: CursorRecord | None,
+    *,
+    start: Position,
+    holder: str,
+    nonce: str,
+    where: Where,
+    deleted_generation: int = 0,
 ) -> CursorRecord | Refusal:
     """The record after an attach, or the refusal; the same one if this attach was done before.
 
@@ -47,9 +54,13 @@ def attached(
 
     Args:
         start, where: of a new cursor.
+        deleted_generation: the highest generation that an earlier cursor of this name may have had.
     """
+    generation = max(deleted_generation, 0 if record is None else record.generation) + 1
     if record is None:
-        return CursorRecord(done=start, generation=1, holder=holder, nonce=nonce, where=where)
+        return CursorRecord(
+            done=start, generation=generation, holder=holder, nonce=nonce, where=where
+        )
     if where not in (ANYTHING, record.where):
         return Refusal(
             kind=ErrorCode.INVALID,
@@ -57,7 +68,7 @@ def attached(
         )
     if record.nonce == nonce:
         return record
-    return replace(record, generation=record.generation + 1, holder=holder, nonce=nonce)
+    return replace(record, generation=generation, holder=holder, nonce=nonce)
 
 
 def committed(
@@ -67,12 +78,17 @@ def committed(
     done: Position,
     ranges: tuple[Range, ...] = (),
     reset: bool = False,
+    deleted_generation: int = 0,
 ) -> CursorRecord | Refusal:
     """The record after a commit of acknowledgements, or the refusal.
 
     ``done`` never falls, nor is a range taken back: what comes late changes nothing. ``reset`` sets it anywhere and begins a new
     generation, so that nothing of the old one can move it.
     """
+    is_reset_there = not record.nonce and (record.done, record.ranges) == (done, ranges)
+    if reset and generation < record.generation and is_reset_there:
+        # This is the retry of a reset whose answer was lost.
+        return record
     if generation != record.generation:
         return Refusal(
             kind=ErrorCode.FENCED,
@@ -80,9 +96,15 @@ def committed(
             f"held by {record.holder!r}; subscribe again",
         )
     if reset:
-        return replace(record, done=done, ranges=ranges, generation=generation + 1, nonce="")
+        generation = max(generation, deleted_generation) + 1
+        return replace(record, done=done, ranges=ranges, generation=generation, nonce="")
     is_late = done < record.done or (done == record.done and _hold(record.ranges, ranges))
     return record if is_late else replace(record, done=done, ranges=ranges)
+
+
+def is_idle_move(before: CursorRecord, after: CursorRecord, idle_from: int) -> bool:
+    """Return whether a commit moves only beyond ``idle_from``, where all channels end [C114]."""
+    return before.generation == after.generation and before.done.seq >= idle_from
 
 
 def _hold(ranges: Sequence[Range], others: Sequence[Range]) -> bool:

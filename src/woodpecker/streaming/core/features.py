@@ -24,7 +24,7 @@ ANNOUNCED = 2  # from here on all know announcements, and records that say how l
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
 QUEUES = 4
-EXACT_STARTS = 5
+EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -21,11 +21,12 @@ from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core import txn_records
 from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
-from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.features import ARCHIVE, SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
 from woodpecker.streaming.core.queue_records import QueueRecord
 from woodpecker.streaming.core.share_groups import ShareRecord
+from woodpecker.streaming.core.subscription_records import SubscriptionRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
     ObjectTable,
@@ -51,10 +52,13 @@ from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.streaming.core.tables.share_groups import ShareGroupTable
 from woodpecker.streaming.core.tables.sizes import SizeTable
 from woodpecker.streaming.core.tables.starts import StartTable
+from woodpecker.streaming.core.tables.subscriptions import SubscriptionTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 
 __all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
+
+_ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -98,6 +102,7 @@ class Fold:
     queues: QueueTable = field(default_factory=QueueTable)
     share_groups: ShareGroupTable = field(default_factory=ShareGroupTable)
     starts: StartTable = field(default_factory=StartTable)
+    subscriptions: SubscriptionTable = field(default_factory=SubscriptionTable)
 
     @property
     def low(self) -> int:
@@ -155,10 +160,8 @@ class Fold:
 
     def _apply_control(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
-            case _ if isinstance(body, QueueRecord):
-                self.queues.apply(body, meta.tick, self.vchannels)
-            case _ if isinstance(body, ShareRecord):
-                self.share_groups.apply(body)
+            case _ if isinstance(body, _ConsumerRecord):
+                self._apply_consumer(meta, body)
             case kinds.Term():
                 self._begin_term(meta, body)
             case kinds.Close():
@@ -177,6 +180,14 @@ class Fold:
                 self.broadcasts.add(meta, body)
             case _:
                 self._apply_retention(meta, body, vcid)
+
+    def _apply_consumer(self, meta: BatchMeta, body: _ConsumerRecord) -> None:
+        if isinstance(body, QueueRecord):
+            self.queues.apply(body, meta.tick, self.vchannels)
+        elif isinstance(body, SubscriptionRecord):
+            self.subscriptions.apply(body, meta.end, self.vchannels)
+        else:
+            self.share_groups.apply(body)
 
     def _apply_txn(self, meta: BatchMeta, body: txn_records.TxnRecord, vcid: int) -> None:
         match body:
@@ -220,6 +231,9 @@ class Fold:
         if self.counted_from < 0 and self.features >= COUNTING:
             self.counted_from = meta.seq
             self.offsets.update(self.first_counted(meta.tick))
+        if meta.seq == 0 and self.features >= SUBSCRIPTIONS_IN_LOG:
+            # A new log has no cursors to migrate.
+            self.subscriptions.subscriptions_from = 0
         if begins_archive:
             for vcid, channel in self.vchannels.items():
                 if self.offsets[vcid].next:
@@ -235,6 +249,7 @@ class Fold:
         self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)
         self.queues.drop_channel(vcid)
+        self.subscriptions.drop_channel(vcid)
         self.uncopied.pop(vcid, None)
         self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)
         self.archives.pop(vcid, None)

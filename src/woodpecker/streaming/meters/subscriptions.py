@@ -52,7 +52,7 @@ class SubscriptionMeter:
 
     async def locate(self, leaders: Sequence[PchannelLeader]) -> None:
         """Find the offsets of the ordinary subscriptions that have moved."""
-        keys = {(one, *key): None for one in leaders for key in one.cursor_positions.done}
+        keys = {(one, *key): None for one in leaders for key in one.subscriptions.all_positions()}
         self._located = {key: found for key, found in self._located.items() if key in keys}
         now_ms = self._runtime.monotonic_ms()
         self._retry_ms = {key: at_ms for key, at_ms in self._retry_ms.items() if at_ms > now_ms}
@@ -66,7 +66,7 @@ class SubscriptionMeter:
 
     async def _locate(self, key: _Key) -> None:
         leader, vcid, name = key
-        done = leader.cursor_positions.done.get((vcid, name))
+        done = leader.subscriptions.positions.of(vcid).get(name)
         if done is None or leader.refusal is not None or vcid not in leader.sequencer.fold.offsets:
             return
         place, known = _place_of(leader, vcid, done), self._located.get(key)
@@ -81,7 +81,7 @@ class SubscriptionMeter:
 
     async def _lags_in(self, leader: PchannelLeader) -> Counter[Labels]:
         fold, lags = leader.sequencer.fold, Counter[Labels]()
-        for (vcid, name), done in dict(leader.cursor_positions.done).items():
+        for (vcid, name), done in leader.subscriptions.all_positions().items():
             if vcid in fold.offsets and (lag := self._lag_of(leader, vcid, name, done)) is not None:
                 lags[name[:NAME_MAX_CHARS], topic_of(fold.vchannels[vcid].name), "ordinary"] += lag
             await self._turns.step()
@@ -112,7 +112,7 @@ def _place_of(leader: PchannelLeader, vcid: int, done: Position) -> _Place:
 
 def _is_at_end(leader: PchannelLeader, vcid: int, done: Position) -> bool:
     """Return whether the position is known to lie behind the channel's last message."""
-    return done.seq >= leader.counts.end_seqs.get(vcid, leader.sequencer.acked)
+    return done.seq >= leader.counts.end_seqs.get(vcid, leader.subscriptions.idle_from)
 
 
 def _lag_from(leader: PchannelLeader, vcid: int, offset: int) -> int:

@@ -45,18 +45,15 @@ from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.ages import Ages
-from woodpecker.streaming.node.read.cursor_positions import CursorPositions
-from woodpecker.streaming.node.read.cursors import reload_positions
-from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
-from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
+from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
@@ -162,8 +159,7 @@ class PchannelLeader:
             write=lambda record, vcid: self.write_record(record, vcid=vcid),
         )
         self.ages = Ages(self.sequencer, context.records)
-        self.cursor_positions, self.name_locks = CursorPositions(), NameLocks()
-        self.holds = HoldChanges(self.cursor_positions, lambda: reload_positions(self))
+        self.subscriptions = Subscriptions(self)
         self.listeners = TailListeners()
         self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()
@@ -524,6 +520,8 @@ class PchannelLeader:
         self.written_bytes += piece.size_bytes
         self.counts.written(piece.meta)
         self.index.add(piece.meta, piece.size_bytes)
+        if piece.meta.column.vcid:
+            self.subscriptions.idle_from = piece.meta.end
         body = piece.meta.column.body
         if isinstance(body, Data):
             self._steps = self._first_steps  # no longer idle
@@ -537,6 +535,7 @@ class PchannelLeader:
             self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
         elif type(body) is not Records:
             self.isolation.acknowledged(piece.meta)
+            self.subscriptions.acknowledged(piece.meta)
             self.starts.acknowledged(piece.meta)
         self.listeners.show(self.tail.append(piece))
 

@@ -58,7 +58,7 @@ class Sequencer:
     that is not written (a refusal, a duplicate, an ephemeral message) is answered when all earlier
     batches are. The first failure ends the sequencer for good [C29].
 
-    Use it from one event loop. No method awaits.
+    Use it from one event loop. Only ``next_write`` awaits.
 
     Args:
         fold: the tables, folded up to the writer's next seq. The sequencer takes ownership of them.
@@ -102,6 +102,7 @@ class Sequencer:
         self._lost: BatchMeta | None = None
         self._waiting: deque[_Waiting] = deque()
         self._batches: deque[_Waiting] = deque()  # the entries of _waiting that are batches
+        self._next_write: asyncio.Event | None = None
 
     # --- time ---
 
@@ -232,6 +233,12 @@ class Sequencer:
         if self.ended is not None:
             self._settle()
 
+    async def next_write(self) -> None:
+        """Wait for the next batch. One that is sequenced right afterwards joins its block."""
+        if self._next_write is None:
+            self._next_write = asyncio.Event()
+        await self._next_write.wait()
+
     def unpersisted_tick(self) -> int | None:
         """Hand out a tick for something that is not written, or None if the leader is closing.
 
@@ -288,6 +295,10 @@ class Sequencer:
         size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
         # Apply first: a batch that the fold rejects must never reach the log.
         self.fold.apply(meta)
+        if self._next_write is not None:
+            # The waiting tasks must be scheduled before the writer, which would send the block.
+            self._next_write.set()
+            self._next_write = None
         ticks = range(meta.tick, meta.tick + meta.count)
         try:
             future = self._writer.submit(messages.payloads, headers, ticks, column)

@@ -36,18 +36,18 @@ from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.consume_stream import Consumption
-from woodpecker.streaming.node.read.cursors import (
-    commit_cursor,
-    delete_cursor,
-    list_cursors,
-    open_cursor,
-)
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.share_groups import configure_share_group
 from woodpecker.streaming.node.statuses import Statuses
+from woodpecker.streaming.node.subscriptions.requests import (
+    commit_cursor,
+    delete_cursor,
+    list_cursors,
+    open_cursor,
+)
 from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.txn.service import NodeTransactions
 from woodpecker.streaming.node.unary_requests import (

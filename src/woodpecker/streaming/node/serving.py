@@ -13,15 +13,13 @@ from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.ages import Ages
-from woodpecker.streaming.node.read.cursor_positions import CursorPositions
-from woodpecker.streaming.node.read.holds import HoldChanges
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
-from woodpecker.streaming.node.read.name_locks import NameLocks
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Answer, Sequencer
+from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.settings import StreamSettings
@@ -42,9 +40,7 @@ class Serving(Protocol):
     isolation: Isolation
     starts: KnownStarts
     ages: Ages
-    holds: HoldChanges
-    cursor_positions: CursorPositions
-    name_locks: NameLocks
+    subscriptions: Subscriptions
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

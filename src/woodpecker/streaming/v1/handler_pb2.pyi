@@ -460,7 +460,7 @@ class PositionRange(_message.Message):
     def __init__(self, first: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., last: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
 
 class CommitCursorRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "cursor", "generation", "done", "ranges", "reset")
+    __slots__ = ("pchannel", "vcid", "cursor", "generation", "done", "ranges", "reset", "can_wait")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -468,6 +468,7 @@ class CommitCursorRequest(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     RESET_FIELD_NUMBER: _ClassVar[int]
+    CAN_WAIT_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     cursor: str
@@ -475,7 +476,8 @@ class CommitCursorRequest(_message.Message):
     done: _values_pb2.Position
     ranges: _containers.RepeatedCompositeFieldContainer[PositionRange]
     reset: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., generation: _Optional[int] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., reset: bool = ...) -> None: ...
+    can_wait: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., generation: _Optional[int] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., reset: bool = ..., can_wait: bool = ...) -> None: ...
 
 class CursorState(_message.Message):
     __slots__ = ("cursor", "vcid", "generation", "holder", "done", "ranges", "where")

@@ -303,6 +303,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             done=PLACE,
             ranges=((BARE, BARE),),
             reset=True,
+            can_wait=True,
         ),
         _CURSOR,
     ),

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.golden import group_samples, queue_samples, share_samples
+from tests.golden import group_samples, queue_samples, share_samples, subscription_samples
 from tests.unit.streaming.core.stories import acts, played
 
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -84,6 +84,7 @@ BODIES: list[Body] = [
     group_samples.REMOVE_MEMBER.body,
     *queue_samples.BODIES,
     *share_samples.BODIES,
+    *subscription_samples.BODIES,
     txn.TxnEpoch(transactional_id="t", producer=7, epoch=1, timeout_ms=9, log_id="l"),
     txn.TxnAdd(transactional_id="t", participants=(txn.Participant("p0", "a", 1),)),
     txn.TxnDecision(transactional_id="t", is_commit=True),

@@ -113,25 +113,28 @@ async def test_nothing_is_trimmed_or_deleted_for_a_record_that_is_not_sealed():
         assert await objects_of(cluster) == set()
 
 
+@pytest.mark.parametrize("level", [4, 5])
 @on_virtual_time
-async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch):
+async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch, level):
     async def is_gone(self, ref, *, token):
         raise Unavailable("the buffer disk is gone")
 
     async def nothing(self, ref, *, token):
         return NOTHING
 
-    async with shared_log("file") as (cluster, member, producing):
+    async with shared_log("file", level=level) as (cluster, member, producing):
         await producing.put(b"old")
+        ask = {"pchannel": P, "vcid": VCID, "cursor": "s"}
+        start = Start(form=StartForm.LATEST)
+        opened = await member.endpoint.call(requests.OpenCursor(**ask, start=start, nonce="n"))
         await keep_sealing(cluster)
         # From now on, everything goes into one segment, which holds both newest checkpoints.
         monkeypatch.setattr(member.leader.writer, "roll", lambda: None)
         for n in range(9):
             await producing.put(b"lost %d" % n)
             await keep_sealing(cluster, 3)
-        ask = {"pchannel": P, "vcid": VCID, "cursor": "s"}
-        start = Start(form=StartForm.LATEST)
-        await member.endpoint.call(requests.OpenCursor(**ask, start=start, holder="h", nonce="n"))
+        commit = requests.CommitCursor(**ask, generation=1, done=member.leader.position)
+        await member.endpoint.call(commit)
         with monkeypatch.context() as patched:
             patched.setattr(FaultySegments, "recover", is_gone)
             patched.setattr(FaultySegments, "salvage", nothing)
@@ -146,7 +149,24 @@ async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch):
         assert await read(cluster, new, 2) == [b"old", b"new"]
         assert await objects_of(cluster) == named_by(new)
         state = await new.endpoint.call(requests.OpenCursor(**ask, start=start, attach=False))
-        assert state.done == Position(end)
+        # A cursor is rewound, and a commit in the log is lost with the messages that it covers.
+        assert state.done == (Position(end) if level == 4 else opened.done)
+
+
+@on_virtual_time
+async def test_migrated_cursors_are_kept_until_their_copy_is_sealed():
+    async with shared_log("file", level=4) as (cluster, member, producing):
+        start = Start(form=StartForm.LATEST)
+        await member.endpoint.call(
+            requests.OpenCursor(pchannel=P, vcid=VCID, cursor="s", start=start)
+        )
+        await cluster.admin.change(FEATURES, lambda _: Features(level=5))
+        await producing.put(b"a")
+        await asyncio.sleep(3 * SETTLE_S)
+        assert list(member.leader.sequencer.fold.subscriptions) == [(VCID, "s")]
+        assert len(await cluster.log.cursors()) == 1
+        await keep_sealing(cluster, 2 * SETTLE_S)
+        assert await cluster.log.cursors() == []
 
 
 @on_virtual_time

@@ -289,7 +289,7 @@ async def test_a_replaced_owner_takes_no_offence_at_what_it_has_not_seen() -> No
 
 @on_virtual_time
 async def test_the_log_cursor_stays_at_low_not_at_done() -> None:
-    async with one_node() as (cluster, member):
+    async with one_node(level=4) as (cluster, member):
         producing, other = await produce(cluster, member, "t"), await produce(cluster, member)
         first = await producing.put(b"t1", txn_number=0, begin=True)
         ack = await other.put(b"x")

@@ -37,7 +37,7 @@ class Starts:
         leader = self._leader
         if not await leader.ages.is_valid(vcid):
             return Expiry()
-        await leader.holds.load()
+        await leader.subscriptions.load()
         return held(leader, vcid, expiry, leader.sequencer.age_clock_us)
 
     def passes_new_hold(self, vcid: int, cut: Cut, checked: Expiry) -> bool:

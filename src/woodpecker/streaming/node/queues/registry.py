@@ -27,7 +27,6 @@ from woodpecker.streaming.node.queues.starting import (
     check_settings,
     invalid,
 )
-from woodpecker.streaming.node.read.cursors import has_cursor
 from woodpecker.streaming.node.read.starts import channel_of
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.sequencer import moved
@@ -83,7 +82,7 @@ class Queues:
                     # A newer leader may have it [C7].
                     await leader.prove()
                 else:
-                    async with leader.name_locks.of(vcid, name):
+                    async with leader.subscriptions.name_lock((vcid, name)):
                         await self._create(vcid, name, settings, start)
             queue = self.find(vcid, name)
             await leader.settled()
@@ -111,7 +110,8 @@ class Queues:
         check_settings(settings)
         if problem := name_problem(name):
             raise invalid(problem)
-        if await has_cursor(leader.log, vcid, name):
+        ordinary = await leader.subscriptions.store()
+        if await ordinary.has((vcid, name)):
             raise invalid(
                 f"{name!r} is an ordinary subscription of this channel, so it cannot be shared: "
                 "use another name, or delete it with "

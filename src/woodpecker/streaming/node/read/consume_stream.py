@@ -215,10 +215,10 @@ class Consumption:
             return
         place.task = None
         consumer = place.consumer = ServedConsumer(leader, self._outbox, wish, begin, self._ended)
-        started = frames.Started(
-            consumer=wish.consumer, position=begin.position, tail=leader.position
-        )
-        self._outbox.put(started)
+        tail = leader.position
+        if not consumer.has_stop:
+            tail = max(leader.subscriptions.before_own_records(tail), begin.position)
+        self._outbox.put(frames.Started(consumer=wish.consumer, position=begin.position, tail=tail))
         place.seat = leader.listeners.join(consumer)
         if place.credit:
             consumer.add_credit(place.credit)

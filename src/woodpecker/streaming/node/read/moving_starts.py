@@ -151,7 +151,7 @@ async def apply_age(serving: Serving, vcid: int) -> None:
     aged = Expiry(tick=cutoff.tick)
     if not may_expire(fold, vcid, aged) or not await serving.ages.is_valid(vcid):
         return
-    await serving.holds.load()
+    await serving.subscriptions.load()
     now_us = cutoff.tick + age_s * 1_000_000
     expiry = held(serving, vcid, aged, now_us)
     if cutoff.applied.get(vcid) == expiry or not may_expire(fold, vcid, expiry):
@@ -185,7 +185,7 @@ def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
         serving.sequencer.fold,
         vcid,
         structs.replace(expiry, tick=min(expiry.tick, serving.isolation.held_tick(vcid, now_us))),
-        subscribed=serving.holds.lowest(vcid),
+        subscribed=serving.subscriptions.lowest(vcid),
         held_tick=now_us - serving.settings.cursor_hold_s * 1_000_000,
     )
 

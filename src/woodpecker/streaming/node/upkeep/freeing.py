@@ -14,7 +14,7 @@ from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.freeing import Plan, Waiting, is_roll_due, plan
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.cursors import vcid_of
+from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 
@@ -125,7 +125,8 @@ class Freeing:
         """Look for leftover objects, and for subscriptions created while their channel was deleted."""
         leader = self._leader
         await self._dead.sweep()
-        if deleted := set(leader.sequencer.fold.deleted):
+        fold = leader.sequencer.fold
+        if not fold.subscriptions.is_valid and (deleted := set(fold.deleted)):
             await leader.settled()
             for cursor in await leader.log.cursors():
                 if vcid_of(cursor.name) in deleted:

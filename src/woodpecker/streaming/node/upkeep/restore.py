@@ -41,8 +41,8 @@ from woodpecker.streaming.core.restoring import (
 )
 from woodpecker.streaming.core.share_groups import ShareGroup
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.read.log_batch import pieces_of
+from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep import checkpoints
 from woodpecker.streaming.node.upkeep.forks import save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, drop_parts_beyond
@@ -301,6 +301,9 @@ async def _check_archive(log: Log, fold: Fold) -> None:
 
 
 async def _rewind_subscriptions(log: Log, fold: Fold) -> None:
+    if fold.subscriptions.is_valid:
+        # The record of a commit follows its messages in the same log, so it cannot be ahead of them.
+        return
     for cursor in await log.cursors():
         vcid = vcid_of(cursor.name)
         if vcid is None:

@@ -16,9 +16,9 @@ from woodpecker.streaming.core.freeing import safe_low
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.retention import kept_from, start_floor, trim_point
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.cursors import vcid_of
 from woodpecker.streaming.node.read.locating import low_at, seq_at
 from woodpecker.streaming.node.read.moving_starts import apply_age
+from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 
 EVERY_MS = 60_000.0
 
@@ -139,6 +139,9 @@ class Retention:
             passes_subscriptions: they do not hold the log, as they can read the archive [C22].
         """
         leader, space = self._leader, LogSpace(self._leader.writer)
+
+        # Cursors that were migrated to the log only wait to be deleted [C113].
+        passes_subscriptions |= leader.sequencer.fold.subscriptions.is_valid
 
         def is_ignored(cursor_name: str) -> bool:
             return passes_subscriptions and vcid_of(cursor_name) is not None

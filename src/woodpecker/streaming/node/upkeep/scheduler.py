@@ -18,7 +18,6 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
-from woodpecker.streaming.node.read.cursors import reload_positions
 from woodpecker.streaming.node.upkeep.checkpoints import (
     name_of,
     sweep_checkpoints,
@@ -29,8 +28,7 @@ from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_of
 
 LOOK_MS = 1000.0
-LAG_MS = 5 * 60_000.0  # cursor lag is measured rarely, because it reads every cursor from the store
-LAG_RETRY_MS = 30_000.0
+SUBSCRIPTIONS_MS = 30_000.0
 LARGE_CHECKPOINT_BYTES = 1 << 20
 LOG_PER_CHECKPOINT = 16  # between large checkpoints, the log grows by this many times their size
 
@@ -72,11 +70,10 @@ class Upkeep:
             spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
             spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
             spawn(self._guarded(archiver.keep_tidying()), f"archive merges of {leader.name}"),
+            spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
             spawn(self._watch(), f"end of {leader.name}"),
         ]
         if not leader.counts.is_silent:
-            work = self._guarded(self._measure_cursors())
-            self._tasks.append(spawn(work, f"cursor lag of {leader.name}"))
             work = self._guarded(keep_measuring_queues(leader))
             self._tasks.append(spawn(work, f"queue metrics of {leader.name}"))
 
@@ -151,19 +148,22 @@ class Upkeep:
             ):
                 self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
-    async def _measure_cursors(self) -> None:
-        """Read the cursors at first, and later only if the log or a subscription has changed."""
-        leader, measured = self._leader, (-1, -1)
+    async def _tend_subscriptions(self) -> None:
+        """Finish the migration of the subscriptions to the log, and measure their lag."""
+        leader, subscriptions = self._leader, self._leader.subscriptions
+        needs_positions = not leader.counts.is_silent
         while True:
-            state = leader.sequencer.acked, leader.cursor_positions.changes
             try:
-                if state != measured:
-                    lowest = await reload_positions(leader)
-                    self._cursor_lag = 0 if lowest is None else leader.sequencer.acked - lowest
-                    measured = state
-            except WoodpeckerError as error:
-                _log.warning("%s: cannot measure the lag of subscriptions: %s", leader.name, error)
-            await leader.runtime.sleep_ms(LAG_MS if state == measured else LAG_RETRY_MS)
+                await subscriptions.finish_migration()
+                if needs_positions:
+                    await subscriptions.load()
+                    needs_positions = False
+            except (WoodpeckerError, Refused) as error:
+                if leader.refusal is None:
+                    _log.warning("%s: cannot read or migrate subscriptions: %s", leader.name, error)
+            if not leader.counts.is_silent:
+                self._cursor_lag = subscriptions.largest_lag()
+            await leader.runtime.sleep_ms(SUBSCRIPTIONS_MS)
 
     def _show(self) -> None:
         leader = self._leader

@@ -14,6 +14,7 @@ from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
 from woodpecker.testing.internal.stream_model.starts import STARTS
+from woodpecker.testing.internal.stream_model.subscriptions import SUBSCRIPTIONS
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
 from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
@@ -24,6 +25,7 @@ PARTS = (
     READ,
     TAIL,
     CURSORS,
+    SUBSCRIPTIONS,
     GROUPS,
     CONSUMERS,
     RECORDS,

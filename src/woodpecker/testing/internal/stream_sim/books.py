@@ -88,10 +88,12 @@ class Subscribed:
     """What all holders of one cursor were handed, and what they acknowledged (stored or not).
 
     ``begin``: where it was when the first of them had it: what was too old by then is nobody's.
+    ``stored``: the highest position that a leader has confirmed to one of them.
     """
 
     type: str | None = None
     begin: Position = field(default_factory=lambda: Position(0))
+    stored: Position = field(default_factory=lambda: Position(0))
     handed: set[bytes] = field(default_factory=set)
     acked: set[bytes] = field(default_factory=set)
 

@@ -18,9 +18,11 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.batch_meta import Broadcast, Records
+from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
@@ -187,8 +189,9 @@ class Judge:
         earliest = await log.earliest()  # before what holds it: that only moves up
         kept = (await records.load(CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
         lows = {}
-        # Subscriptions do not hold a log with an archive [C22].
-        for cursor in () if kept.has_archive else await log.cursors():
+        # Subscriptions do not hold a log with an archive [C22], nor do their migrated cursors.
+        is_upgraded = await find_level(records) >= SUBSCRIPTIONS_IN_LOG
+        for cursor in () if kept.has_archive or is_upgraded else await log.cursors():
             done = decode_cursor(cursor.data, position=cursor.position, where=cursor.name).done
             lows[cursor.name] = done.low if done.low >= 0 else done.seq
         seqs = tuple(ref.seq for ref in kept.checkpoints)
@@ -206,6 +209,8 @@ class Judge:
                     self._town.fail("S9", f"{name}: {error}")
                     return
             await asyncio.sleep(AGAIN_S)
+        rows = folds[0].subscriptions
+        self._town.coverage["subscriptions migrated"] += bool(rows) and rows.subscriptions_from > 0
         if folds[0].open:
             self._town.fail("S5", f"{name}: {folds[0].open} is never decided")
         if any(fold != folds[0] for fold in folds):

@@ -94,13 +94,18 @@ class SubscriberUser:
     async def _attend(self, channel: Channel) -> None:
         book, rng = self._book, self._machine.rng
         where = Where(type=self._type)
+        stored = book.cursors.get(self._cursor, Subscribed()).stored
         async with channel.subscribe(self._cursor, where=where) as sub:
             record = book.cursors.setdefault(self._cursor, Subscribed(self._type, sub.position))
+            record.stored = max(record.stored, sub.position)
             waiting: list[Message] = []
             mine: list[Message] = []
             async for message in sub:
                 if message.is_ephemeral:
                     continue
+                if message.position < stored:
+                    text = f"{self._cursor} was stored at {stored}, and gets {message.position}"
+                    self._town.fail("S11", text)
                 record.handed.add(message.payload)
                 waiting.append(message)
                 mine.append(message)

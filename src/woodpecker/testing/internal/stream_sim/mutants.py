@@ -37,6 +37,7 @@ from woodpecker.streaming.node import leader, unary_requests
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read import starts
 from woodpecker.streaming.node.sequencer import Sequencer
+from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.node.upkeep import checkpoints, retention
 from woodpecker.streaming.node.upkeep import offset_index as index
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
@@ -258,6 +259,16 @@ def stream_trims_to_the_newer_checkpoint() -> Patches:
 @mutant("a cursor holds what a resume has to read", STREAM)
 def stream_cursors_hold_done() -> Patches:
     return [(CursorRecord, "low", property(lambda self: self.done.seq))]
+
+
+@mutant("the migration copies every subscription", STREAM)
+def stream_migrates_no_subscription() -> Patches:
+    return [(Subscriptions, "_copy", lambda *_: None)]
+
+
+@mutant("subscriptions in the log hold their messages", STREAM)
+def stream_subscriptions_hold_nothing() -> Patches:
+    return [(Subscriptions, "lowest", lambda *_: None)]
 
 
 @mutant("a checkpoint holds what is acknowledged", STREAM)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import dataclass, field, fields, replace
 
@@ -43,6 +44,8 @@ class Plan:
         kafka_producers, kafka_readers: programs that speak Kafka.
         guests: users with few rights, which change.
         timeout_s: of whoever writes. retention_age_s: of all channels.
+        migrate_s: the store begins at the last level that keeps subscriptions in cursors, and is
+            upgraded after this time. With None it begins at the newest level.
     """
 
     members: int = 3
@@ -77,6 +80,7 @@ class Plan:
     kafka_producers: int = 1
     kafka_readers: int = 1
     guests: int = 1
+    migrate_s: float | None = None
 
     def __str__(self) -> str:
         return " ".join(
@@ -128,6 +132,7 @@ def draw(seed: int) -> Plan:
         kafka_producers=rng.choice((0, 1, 2)),
         kafka_readers=rng.choice((0, 1, 2)),
         guests=rng.choice((0, 1, 2)),
+        migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
 
 

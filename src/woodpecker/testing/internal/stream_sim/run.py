@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.metadata.features import raise_level
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.internal.stream_sim.books import Book
 from woodpecker.testing.internal.stream_sim.course import Course, run_course
 from woodpecker.testing.internal.stream_sim.guests import invite
@@ -35,6 +39,9 @@ class Show(Course):
         plan, town = self.town.plan, self.town
         for number in range(plan.channels):
             town.books[f"ch{number}"] = Book(f"ch{number}")
+        records = StreamRecords(town.records, town.runtime)
+        if plan.migrate_s is not None:
+            await raise_level(records, SUBSCRIPTIONS_IN_LOG - 1)
         await invite(town)
         for slot in town.addresses:
             self.start(slot)
@@ -49,7 +56,7 @@ class Show(Course):
                 name = f"d{number}" if letter == "d" else f"ch{channel}"
                 self._channels[f"{letter}{number}"] = name
                 self.start(f"{letter}{number}")
-        await self.suffer()
+        await asyncio.gather(self.suffer(), self._upgrade(records))
         await self.heal()
         if not await self.rest("p", "o", "d", "b", "k", "g", "v"):
             return
@@ -58,6 +65,13 @@ class Show(Course):
             return
         await judge.judge()
         await self.rest("n", "c")
+
+    async def _upgrade(self, records: StreamRecords) -> None:
+        plan = self.town.plan
+        if plan.migrate_s is not None and plan.migrate_s < plan.active_s:
+            await asyncio.sleep(plan.migrate_s)
+            await raise_level(records)
+            self.town.coverage["feature level raised"] += 1
 
     def work_of(self, slot: str, machine: Machine) -> Coroutine[Any, Any, None]:
         return USERS[slot[0]](self.town, machine, self._channels[slot]).main()

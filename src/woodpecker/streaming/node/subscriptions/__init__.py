@@ -1,0 +1,1 @@
+"""The ordinary subscriptions of the channels that one leader serves."""

@@ -1,0 +1,97 @@
+"""Stores subscriptions as rows of the fold, from feature level 5 on."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.cursors import CursorRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.subscription_records import (
+    DeleteSubscription,
+    Key,
+    SubscriptionRecord,
+    record_of,
+    state_of,
+)
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.subscriptions.base import Decide, SubscriptionLeader
+from woodpecker.streaming.node.subscriptions.positions import SubscriptionPositions
+
+
+class SubscriptionsInLog:
+    """A ``SubscriptionStore`` that writes one record for each change.
+
+    Nothing is awaited between a decision and its record [C5], so changes need no lock.
+    """
+
+    def __init__(self, leader: SubscriptionLeader, positions: SubscriptionPositions) -> None:
+        self._leader = leader
+        self._positions = positions
+        self._rows = leader.sequencer.fold.subscriptions
+        self._written_end = 0
+
+    def index(self) -> None:
+        """Fill the index of positions from the fold."""
+        with self._positions.reloading() as stored:
+            for key, row in self._rows.items():
+                stored[key] = Position(*row.acknowledged.done)
+
+    async def has(self, key: Key) -> bool:
+        return key in self._rows
+
+    async def find(self, key: Key) -> CursorRecord | None:
+        found = self._get(key)
+        await self._confirm()
+        return found
+
+    async def all(self, vcid: int) -> dict[Key, CursorRecord]:
+        keys = [(vcid, name) for name in self._positions.of(vcid)] if vcid else self._rows
+        found = {key: state_of(self._rows[key]) for key in keys if key in self._rows}
+        await self._confirm()
+        return found
+
+    async def change(self, key: Key, decide: Decide) -> CursorRecord | Refusal:
+        found = self._get(key)
+        wanted = decide(found)
+        if key[0] not in self._leader.sequencer.fold.vchannels:
+            wanted = gone(key[0])
+        if found is None and not isinstance(wanted, Refusal):
+            wanted = self._refusal_if_full() or wanted
+        if isinstance(wanted, Refusal) or wanted == found:
+            await self._confirm()
+        else:
+            self.write(record_of(key, found, wanted))
+            self._positions.put(key, wanted.done)
+            await self._leader.settled()
+        return wanted
+
+    async def delete(self, key: Key) -> None:
+        if key not in self._rows:
+            await self._confirm()
+            return
+        self.write(DeleteSubscription(channel=key[0], name=key[1]))
+        self._positions.put(key, None)
+        await self._leader.settled()
+
+    def write(self, record: SubscriptionRecord) -> None:
+        """Queue a record, for which later answers will wait. Raises: Refused."""
+        self._written_end = self._leader.write_record(record).end
+
+    def _get(self, key: Key) -> CursorRecord | None:
+        row = self._rows.get(key)
+        return None if row is None else state_of(row)
+
+    def _refusal_if_full(self) -> Refusal | None:
+        most = self._leader.settings.consumers_per_pchannel
+        if len(self._rows) < most:
+            return None
+        text = (
+            f"the channels of log {self._leader.name} may have {most:,} subscriptions together: "
+            "delete unused ones with `woodpecker subscription delete`"
+        )
+        return Refusal(kind=ErrorCode.INVALID, message=text)
+
+    async def _confirm(self) -> None:
+        """Wait until an answer that needs no record of its own may be given [C110]."""
+        if self._written_end > self._leader.sequencer.acked:
+            await self._leader.settled()
+        await self._leader.prove()

@@ -1,0 +1,163 @@
+"""Answers the requests that open, commit, list and delete ordinary subscriptions.
+
+``core/cursors.py`` has the rules. Every function may raise Refused or WoodpeckerError.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import partial
+
+from woodpecker.core.ids import check_name
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming import requests
+from woodpecker.streaming.core.cursors import CursorRecord, attached, committed, is_idle_move
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.subscription_records import Key
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.read.starts import begin_of, channel_of
+from woodpecker.streaming.node.serving import Serving
+
+
+async def open_cursor(serving: Serving, request: requests.OpenCursor) -> requests.CursorState:
+    """Return a subscription's state. With ``attach``, create it if needed and become its holder."""
+    await channel_of(serving, request.vcid)
+    key, subscriptions = _key_of(request), serving.subscriptions
+    store = await subscriptions.store()
+    if not (request.attach or request.create):
+        return _answer(key, await store.find(key) or _not_found(key))
+    if await store.has(key):
+        return _answer(key, await store.change(key, partial(_opened, serving, request, None)))
+    async with subscriptions.name_lock(key):
+        start = await _start_of(serving, request)
+        with subscriptions.positions.placing(request.vcid, start):
+            return _answer(key, await store.change(key, partial(_opened, serving, request, start)))
+
+
+async def _start_of(serving: Serving, request: requests.OpenCursor) -> Position:
+    """Return where a new subscription begins. The channel's start has not passed it meanwhile."""
+    while True:
+        before = (await channel_of(serving, request.vcid)).trim_before
+        start = (await begin_of(serving, request.vcid, request.start)).position
+        after = (await channel_of(serving, request.vcid)).trim_before
+        if after == before or start.seq >= after:
+            return start
+
+
+def _opened(
+    serving: Serving,
+    request: requests.OpenCursor,
+    start: Position | None,
+    found: CursorRecord | None,
+) -> CursorRecord | Refusal:
+    fold = serving.sequencer.fold
+    if (request.vcid, request.cursor) in fold.queues:
+        text = (
+            f"{request.cursor!r} is a shared subscription of this channel: "
+            "subscribe with shared=True (--shared), or use another name"
+        )
+        return Refusal(kind=ErrorCode.INVALID, message=text)
+    if found is not None:
+        start = found.done
+    if start is None:
+        text = f"subscription {request.cursor!r} was deleted while it was being opened; try again"
+        return Refusal(kind=ErrorCode.LATER, message=text)
+    if not request.attach:
+        return found or CursorRecord(done=start, where=request.where)
+    return attached(
+        found,
+        start=start,
+        holder=request.holder,
+        nonce=request.nonce,
+        where=request.where,
+        deleted_generation=fold.subscriptions.deleted_generation,
+    )
+
+
+async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> requests.CursorState:
+    """Store a subscription's progress or reset it."""
+    await channel_of(serving, request.vcid)
+    await _check_positions(serving, request)
+    key, subscriptions = _key_of(request), serving.subscriptions
+    hold = subscriptions.positions.placing(request.vcid, request.done)
+    with hold if request.reset else nullcontext():
+        store = await subscriptions.store()
+        if request.can_wait:
+            await subscriptions.wait_for_block()
+        return _answer(key, await store.change(key, partial(_committed, serving, request)))
+
+
+async def _check_positions(serving: Serving, request: requests.CommitCursor) -> None:
+    if len(request.ranges) > serving.settings.cursor_ranges:
+        text = f"{len(request.ranges)} ranges; the limit is {serving.settings.cursor_ranges}"
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+    if refusal := serving.history.refusal(request.done, *(last for _, last in request.ranges)):
+        raise Refused(refusal)
+    if request.done.seq > serving.sequencer.acked:
+        # A replaced leader's log may end before what its successor has delivered.
+        await serving.prove()
+    if not 0 <= request.done.seq <= serving.sequencer.acked or request.done.low > request.done.seq:
+        text = (
+            f"{request.done} is not a position in this log, which ends at {serving.sequencer.acked}"
+        )
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+
+
+def _committed(
+    serving: Serving, request: requests.CommitCursor, found: CursorRecord | None
+) -> CursorRecord | Refusal:
+    if found is None:
+        return _not_found((request.vcid, request.cursor))
+    table = serving.sequencer.fold.subscriptions
+    wanted = committed(
+        found,
+        generation=request.generation,
+        done=request.done,
+        ranges=tuple(request.ranges),
+        reset=request.reset,
+        deleted_generation=table.deleted_generation,
+    )
+    if isinstance(wanted, Refusal) or not table.is_valid:
+        return wanted
+    return found if is_idle_move(found, wanted, serving.subscriptions.idle_from) else wanted
+
+
+async def list_cursors(serving: Serving, request: requests.ListCursors) -> requests.CursorList:
+    """List the subscriptions of one channel, or of all if vcid is 0."""
+    store = await serving.subscriptions.store()
+    found = await store.all(request.vcid)
+    return requests.CursorList(cursors=[_answer(key, found[key]) for key in sorted(found)])
+
+
+async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> requests.Done:
+    """Delete a subscription if it exists."""
+    store = await serving.subscriptions.store()
+    await store.delete(_key_of(request))
+    return requests.Done()
+
+
+def _key_of(request: requests.OpenCursor | requests.CommitCursor | requests.DeleteCursor) -> Key:
+    if not request.cursor:
+        raise InvalidRequest("a subscription needs a name")
+    # The same names are valid at every feature level.
+    check_name(f"{request.vcid}.{request.cursor}", "cursor")
+    return request.vcid, request.cursor
+
+
+def _not_found(key: Key) -> Refusal:
+    text = f"channel {key[0]} has no subscription {key[1]!r}"
+    return Refusal(kind=ErrorCode.NOT_FOUND, message=text)
+
+
+def _answer(key: Key, result: CursorRecord | Refusal) -> requests.CursorState:
+    if isinstance(result, Refusal):
+        raise Refused(result)
+    return requests.CursorState(
+        cursor=key[1],
+        vcid=key[0],
+        generation=result.generation,
+        holder=result.holder,
+        done=result.done,
+        ranges=result.ranges,
+        where=result.where,
+    )
