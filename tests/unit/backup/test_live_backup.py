@@ -18,9 +18,9 @@ from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS, PCHANNELS
+from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES, KAFKA_BROKERS, PCHANNELS
 from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.core.records import Features, KafkaBroker, KafkaBrokers
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
@@ -211,6 +211,30 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
         state = await member.endpoint.call(requests.OpenCursor(**named, start=start, attach=False))
         assert state.done <= Position(end)
         assert (await copy.log.cursor(f"{VCID}.mailer")).position <= end
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("step", ["_read_cursors", "_write_segments"])
+@on_virtual_time
+async def test_a_subscription_that_migrates_during_a_backup_is_restored(
+    tmp_path, monkeypatch, step, moment
+):
+    async with one_node(level=4) as (cluster, member):
+        await (await produce(cluster, member)).put(b"a")
+        named = {"pchannel": P, "vcid": VCID, "cursor": "mailer"}
+        start = Start(form=StartForm.LATEST)
+        opened = await member.endpoint.call(requests.OpenCursor(**named, start=start, nonce="n"))
+
+        async def migrate():
+            await cluster.admin.change(FEATURES, lambda _: Features(level=5))
+            await asyncio.sleep(100)
+            assert await cluster.log.cursors() == []
+
+        during(monkeypatch, export._Export, step, **{moment: migrate})
+        await back_up(cluster, tmp_path)
+    async with restored(tmp_path) as (_, member):
+        look = requests.OpenCursor(**named, start=start, attach=False)
+        assert await member.endpoint.call(look) == opened
 
 
 @on_virtual_time

@@ -20,7 +20,7 @@ SPREAD = Goal("the same with a channel each, sent to in turn", 1.25, "x")
 
 SUBSCRIBERS, PUT_MS = 100, 60.0
 # How many times as long as the plan's slices a cost is counted. The time is virtual.
-FACTOR = 120
+FACTOR = 75
 
 
 async def measure(_base: str, plan: Plan, say: Say) -> list[Found]:
