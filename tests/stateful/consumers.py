@@ -30,8 +30,8 @@ class Consumer:
         unread = self._reference.unread(self._subscription)
         return [one for one in unread if one.must_be_kept and one not in self._delivered]
 
-    def _check(self, message):
-        row, subscription = Row.of(message), self._subscription
+    def _check(self, row):
+        subscription = self._subscription
         partition = self._reference.partitions[row.partition]
         entry = next((one for one in partition.entries if one.row == row), None)
         require(entry, f"{self.name} gets a message that was not sent", row)
@@ -58,11 +58,17 @@ class Consumer:
         except TimeoutError:
             require(not self._missing(), f"{self.name} misses messages", self._missing())
             return False
-        entry = self._check(message)
+        entry = self._check(Row.of(message))
         if ack:
             await self.source.ack(message)
             self._subscription.acked.add(entry)
         return True
+
+    async def drain(self):
+        """Check all that a share consumer gets."""
+        async for row in self.source.drain():
+            self._subscription.acked.add(self._check(row))
+        require(not self._missing(), "a share consumer misses messages", self._missing())
 
     def keep_running(self):
         """Take and acknowledge every message in the background."""
@@ -71,7 +77,7 @@ class Consumer:
     async def _run(self):
         async for message in self.source:
             if not message.is_ephemeral:
-                self._unchecked.append(message)
+                self._unchecked.append(Row.of(message))
             if self._subscription.is_stored:
                 await self.source.ack(message)
 

@@ -55,22 +55,22 @@ class Send(Step):
 
 
 class SendByKey(Step):
-    """A producer of the whole channel chooses the partitions."""
+    """A producer of the whole channel, which keeps running, chooses the partitions."""
 
     keys: str = one_of("a", "abcd")
-    old_handle: bool = one_of(False, True)
 
     async def run(self, trial):
-        async with (await trial.handle(old=self.old_handle)).producer() as producer:
-            for entry in trial.new_entries(len(self.keys), self.keys):
-                entry.position = await producer.send(entry.value, key=entry.key)
-                grown = [
-                    one
-                    for one in trial.reference.partitions
-                    if await trial.kafka.list_offset(one.number, LATEST, committed=False) > one.end
-                ]
-                require_equal(len(grown), 1, "the number of partitions that got the message")
-                trial.reference.append(grown[0], [entry], trial.now_s)
+        trial.producer = trial.producer or await trial.old_handle.producer().open()
+        partitions = trial.reference.partitions
+        for entry in trial.new_entries(len(self.keys), self.keys):
+            entry.position = await trial.producer.send(entry.value, key=entry.key)
+            ends = [
+                await trial.kafka.list_offset(one.number, LATEST, committed=False)
+                for one in partitions
+            ]
+            grown = [one for one in partitions if ends[one.number] > one.end]
+            require_equal(len(grown), 1, "the number of partitions that got the message")
+            trial.reference.append(grown[0], [entry], trial.now_s)
 
 
 class SendToNeighbour(Step):

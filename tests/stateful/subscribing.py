@@ -8,7 +8,9 @@ from contextlib import suppress
 from tests.stateful.consumers import Consumer
 from tests.stateful.reading import consume, require_rows
 from tests.stateful.reference import Row, Subscription, require, require_equal
+from tests.stateful.share_consumer import ShareConsumer
 from tests.stateful.step import Step, one_of
+from tests.stateful.trial import NAME
 
 import woodpecker as wp
 
@@ -103,6 +105,20 @@ class Follow(Step):
         trial.running[self.name] = consumer
         consumer.keep_running()
         await asyncio.sleep(0.3)
+
+
+class ShareFetch(Step):
+    """A Kafka share consumer finishes all messages of an existing queue."""
+
+    name: str = one_of(*SUBSCRIPTIONS)
+
+    async def run(self, trial):
+        queue = trial.reference.subscriptions.get(self.name)
+        if queue and queue.is_queue:
+            await trial.stop_consumer(self.name)
+            source = ShareConsumer(trial.cluster, NAME, self.name)
+            await source.join(len(trial.reference.partitions))
+            await Consumer(trial, self.name, source).drain()
 
 
 class Reset(Step):

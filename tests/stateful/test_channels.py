@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
 from tests.integration.released_kit import ROOT, released_env
@@ -16,6 +17,22 @@ from woodpecker.streaming import Channel
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)
+
+
+@pytest.mark.parametrize(
+    ("policy", "cause"),
+    [
+        ("SetAge(seconds=20)", "retention"),
+        ("SetSize()", "retention"),
+        ("SetCompaction()", "compaction"),
+    ],
+)
+def test_each_policy_removes_messages_within_a_run(policy, cause):
+    """The reference allows them to be late, so the search could pass without meeting them."""
+    steps = f"Setup(eager_archive=True); {policy}; {'Send(count=6); ' * 3} Wait(seconds=30); Read()"
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage[f"removed by {cause}"]
 
 
 def test_printed_steps_can_be_replayed():

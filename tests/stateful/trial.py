@@ -45,7 +45,8 @@ class Trial:
     Attributes:
         old_handle: the channel's first handle, which is older than any added partition.
         running: the consumers that read in the background, by name.
-        bookmarks: by partition, the last entry of a reader that stores its own position.
+        bookmarks: by partition, the last message of a reader that stores its own position.
+        producer: the producer of the whole channel that keeps running, or None.
         transaction: the open native transaction, or None.
         backup: the directory of the newest backup, and the reference at that time.
         moments: when each step began. Steps that need a time choose among these.
@@ -56,7 +57,7 @@ class Trial:
     def __init__(self, directory, coverage):
         self.directory, self.coverage = directory, coverage
         self.setup = self.cluster = self.client = self.kafka = None
-        self.reference = self.old_handle = self.transaction = self.backup = None
+        self.reference = self.old_handle = self.producer = self.transaction = self.backup = None
         self.running, self.bookmarks, self.moments = {}, {}, []
         self.was_interrupted, self.commits_due_s = False, 0.0
         self._numbers = itertools.count()
@@ -130,10 +131,14 @@ class Trial:
             await consumer.close()
 
     async def stop_application(self):
-        """Close the consumers and abort the native transaction, even if their channel is gone."""
+        """Close the consumers and producers, even if their channel is gone."""
         while self.running:
             with suppress(wp.NotFound):
                 await self.running.popitem()[1].close()
+        if self.producer is not None:
+            with suppress(wp.NotFound):
+                await self.producer.close()
+            self.producer = None
         if self.transaction is not None:
             with suppress(wp.NotFound):
                 await self.transaction.end(commit=False)
