@@ -51,6 +51,8 @@ from woodpecker.core.register import (
 )
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
+from woodpecker.streaming.codec.forks import encode_fork
+from woodpecker.streaming.core.history import Fork
 
 LOG_ID = "0123456789abcdef" * 2
 TOKEN = "fedcba9876543210" * 2
@@ -403,6 +405,7 @@ BINARY = [
     ),
 ]
 
+FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 
 JSON = [
@@ -430,6 +433,7 @@ JSON = [
     ),
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
+    Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
     # As commit 3a66e54 writes it.
     Golden(

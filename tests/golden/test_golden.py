@@ -25,6 +25,7 @@ from woodpecker.codec import endmark, records, sealed
 from woodpecker.codec.block import Block, parse_header
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
+from woodpecker.streaming.codec.forks import decode_fork
 
 HERE = Path(__file__).parent
 DECODERS: dict[str, Callable[[bytes], Any]] = {
@@ -34,6 +35,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "node.v1.json": records.decode_node,
     "disk.v1.json": records.decode_disk,
     "proof.v1.json": records.decode_tokens,
+    "stream-fork.v1.json": decode_fork,
     "journal.v1": read_journal,
     "page.v1.json": records.decode_page,
     "upper-page.v1.json": records.decode_page,

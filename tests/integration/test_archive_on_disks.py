@@ -92,7 +92,7 @@ async def test_a_lost_buffer_disk_loses_only_what_was_not_sealed(tmp_path, monke
         monkeypatch.setattr(leader.writer, "roll", lambda: None)
         async with channel.producer() as producer:
             for _ in range(3):
-                await producer.send(b"lost")
+                lost = await producer.send(b"lost")
                 await asyncio.sleep(0.2)
         async with asyncio.timeout(60):
             while any(one.end and not one.sealed for one in (await log.describe()).segments):
@@ -106,3 +106,5 @@ async def test_a_lost_buffer_disk_loses_only_what_was_not_sealed(tmp_path, monke
     async with serving(tmp_path / "store", buffer=(tmp_path / "new").as_uri()) as (_, log, channel):
         await send_and_await_the_trim(log, channel, b"later")
         assert await payloads(channel) == [b"sealed", b"later"]
+        with pytest.raises(wp.OutOfRange, match="lost its newest entries"):
+            await anext(aiter(channel.consume(lost)))

@@ -315,8 +315,8 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
             if key in before:
                 merged[key] = before[key]
         elif key.startswith(codec.VCHANNELS.prefix):
-            if key in before:
-                merged[key] = _channel(before[key], value, key)
+            if key in before and (channel := _channel(before, value, key)):
+                merged[key] = channel
         elif key.startswith(codec.PCHANNELS.prefix):
             if key in before:
                 record = _decoded(value, codec.PCHANNELS, key)
@@ -331,13 +331,16 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
     return merged
 
 
-def _channel(before: bytes, after: bytes, key: str) -> bytes:
+def _channel(before: Values, after: bytes, key: str) -> bytes | None:
     """Return a channel's earlier record, unless it was deleted during the backup.
 
-    In that case its log may already contain the deletion.
+    In that case its log may already contain the deletion. Returns None if the channel is in a log
+    that is newer than the backup.
     """
-    now = _decoded(after, codec.VCHANNELS, key)
-    return after if now.state in (Life.DELETING, Life.DELETED) else before
+    old, now = (_decoded(value, codec.VCHANNELS, key) for value in (before[key], after))
+    if now.state is Life.DELETED or (now.state is Life.DELETING and now.vcid == old.vcid):
+        return after
+    return before[key] if codec.PCHANNELS.prefix + old.pchannel in before else None
 
 
 def _all(values: Values, table: codec.Table[R]) -> list[R]:

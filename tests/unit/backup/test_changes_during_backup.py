@@ -1,12 +1,14 @@
 """After a restore, each channel does what its description says [C132], and no job is lost [C133]."""
 
 import asyncio
+import json
 
 import pytest
 from tests.unit.backup.kit import back_up, read, restored, send, take
 from tests.unit.kafka.service_kit import a_store, service_on
 
 from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes
 from woodpecker.streaming.core import dead_letters
 from woodpecker.streaming.requests import AddPchannels
@@ -95,16 +97,19 @@ async def test_a_channel_that_was_deleted_during_the_backup_can_be_created_again
             assert sorted(await read(channel)) == list(range(6))
 
 
+@pytest.mark.parametrize("age_s", [None, 1])
 @on_virtual_time
-async def test_a_job_that_is_rejected_during_the_backup_is_among_the_dead_letters(tmp_path):
+async def test_a_job_that_is_rejected_during_the_backup_is_among_the_dead_letters(tmp_path, age_s):
     async def reject(job):
         await queue.reject(job, reason="it is broken")
         await asyncio.sleep(5)
+        # This lets the job expire, now that the queue no longer holds it.
+        await read(jobs)
 
     async with a_store() as store:
         async with service_on(store) as service:
             failed = await service.native.create_channel("failed")
-            jobs = await service.native.create_channel("jobs", own_log=True)
+            jobs = await service.native.create_channel("jobs", own_log=True, retention_age_s=age_s)
             await send(jobs, [1, 2, 3])
             async with jobs.subscribe("q", shared=True, dead_letters="failed") as queue:
                 first, second, third = await take(queue, 3)
@@ -120,3 +125,22 @@ async def test_a_job_that_is_rejected_during_the_backup_is_among_the_dead_letter
             assert letters[1].properties[dead_letters.REASON] == b"it is broken"
             (found,) = await (await service.native.open_channel("jobs")).subscriptions()
             assert (found.queue.dead, found.queue.waiting, found.queue.rejected) == (2, 0, 0)
+
+
+@on_virtual_time
+async def test_a_channel_that_grew_while_its_records_were_listed_keeps_its_messages(tmp_path):
+    async with a_store() as store:
+        async with service_on(store) as service:
+            await send(await service.native.create_channel("t", partitions=2), range(6))
+            await service.native.alter_channel("t", partitions=4)
+            await back_up(store, tmp_path)
+        index = json.loads((tmp_path / "backup.json").read_text())
+        del index["records"][VCHANNELS.key("t:2").path]
+        (tmp_path / "backup.json").write_text(json.dumps(index))
+        async with restored(store, tmp_path) as copy, service_on(copy) as service:
+            await asyncio.sleep(10)
+            assert sorted(in_logs(service)) == ["t", "t:1"]
+            await back_up(copy, tmp_path / "again")
+        async with restored(store, tmp_path / "again") as copy, service_on(copy) as service:
+            await service.native.alter_channel("t", partitions=4)
+            assert sorted(await read(await service.native.open_channel("t"))) == list(range(6))

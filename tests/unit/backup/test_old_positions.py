@@ -5,10 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.unit.backup.kit import Address, back_up, read, restored, send, take
+from tests.unit.kafka.consumer_kit import Consumer, settle
 from tests.unit.kafka.service_kit import a_store, service_on
 
 import woodpecker as wp
 from woodpecker.kafka.wire import records_api
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
@@ -127,6 +129,9 @@ async def test_a_position_from_another_restored_copy_is_refused(tmp_path):
             await back_up(store, tmp_path / "newer")
         async with restored(store, tmp_path / "older") as copy, channel_on(copy) as channel:
             (position,) = await send(channel, [1])
+        async with channel_on(store) as channel:
+            with names_the_restore():
+                await read(channel, start=position)
         await asyncio.sleep(300)
         async with restored(store, tmp_path / "newer") as copy, channel_on(copy) as channel:
             with names_the_restore():
@@ -183,3 +188,18 @@ async def test_kafkas_consumers_learn_where_their_leader_epoch_was_cut_off(tmp_p
             assert await end_of_epoch(service, old) == len(KEPT)
             assert await end_of_epoch(service, old + 20) == len(KEPT)
             assert await end_of_epoch(service, new - 1) == len(KEPT + NEW)
+
+
+@on_virtual_time
+async def test_a_group_member_must_join_again_before_it_commits(tmp_path):
+    async with a_store() as store:
+        async with service_on(store) as service:
+            await send(await service.native.create_channel("t"), KEPT)
+            await settle(member := Consumer(service.connect(), "m"))
+            assert await member.commit(1) == Error.NONE
+            await back_up(store, tmp_path)
+        async with restored_and_grown(store, tmp_path) as copy, service_on(copy) as service:
+            member.client = service.connect()
+            assert await member.commit(len(KEPT + LOST)) == Error.UNKNOWN_MEMBER_ID
+            await settle(successor := Consumer(service.connect(), "n"))
+            assert successor.indexes == [0]

@@ -18,6 +18,6 @@ def encode_fork(fork: Fork) -> bytes:
     return envelope.encode(KIND, fork, MAX_BYTES)
 
 
-def decode_fork(data: Buffer, *, where: str) -> Fork:
+def decode_fork(data: Buffer, *, where: str = KIND) -> Fork:
     """Decode a fork. Raises: Corrupt, or InvalidRequest if a newer version wrote it."""
     return envelope.decode(KIND, data, _DECODER, MAX_BYTES, where)

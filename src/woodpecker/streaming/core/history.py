@@ -59,6 +59,17 @@ def is_cut_off(position: Position, fork: Fork) -> bool:
     return position.term > fork.last_term or position > Position(fork.seq)
 
 
+def of_later_copy(term: int, leader_term: int) -> Refusal | None:
+    """Return the refusal for a term so far ahead of the leader's that only a restore explains it."""
+    if term < leader_term + LEAST_TERM_JUMP:
+        return None
+    text = (
+        "that position belongs to a copy of this store that was restored from a backup: "
+        "connect to that copy, or start at 'earliest', 'latest' or a time"
+    )
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text)
+
+
 @dataclass(frozen=True, slots=True)
 class History:
     """All forks of one log, oldest first."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import takewhile
 from typing import NamedTuple
 
 from msgspec import structs
@@ -63,31 +64,47 @@ def marked_records(
         deleted: the vcids that the logs have deleted.
     """
     topics = defaultdict[str, dict[str, VchannelRecord]](dict)
+    gone: dict[str, VchannelRecord] = {}
     for record in records:
-        if record.state not in ALIVE:
-            yield record
-        elif record.vcid in deleted:
-            yield replace(record, state=Life.DELETING)
+        name = record.topic or record.name
+        if record.state in ALIVE and record.vcid not in deleted:
+            topics[name][record.name] = record
         else:
-            topics[record.topic or record.name][record.name] = record
+            gone[record.name] = record
+            yield _deleting(record) if record.state in ALIVE else record
     for name, parts in topics.items():
-        if not _is_whole(name, parts):
+        topic = parts.pop(name, None)
+        if topic is not None and not _has_lost_a_partition(topic, gone):
+            yield from _marked_topic(topic, parts, held)
+        else:
             # Partitions are deleted only with their topic, and a deletion cannot be undone [C11].
-            yield from (replace(one, state=Life.DELETING) for one in parts.values())
-            continue
-        found = [held[one.vcid] for one in parts.values() if one.vcid in held]
-        wanted = retention_of(parts[name])
-        if not all(_agrees(one, wanted) for one in found):
-            parts[name] = unsettled(parts[name], max(one.policy.version for one in found) + 1)
-        yield from parts.values()
+            yield from (_deleting(one) for one in (topic, *parts.values()) if one is not None)
 
 
-def _is_whole(name: str, parts: Mapping[str, VchannelRecord]) -> bool:
-    topic = parts.get(name)
-    if topic is None:
-        return False
-    names = (partition_name(name, index) for index in range(topic.partitions))
-    return topic.state is Life.CREATING or all(one in parts for one in names)
+def _has_lost_a_partition(topic: VchannelRecord, gone: Mapping[str, VchannelRecord]) -> bool:
+    found = (gone.get(partition_name(topic.name, index)) for index in range(1, topic.partitions))
+    # A lower vcid is the tombstone of an earlier topic with this name.
+    return any(one is not None and one.topic and one.vcid > topic.vcid for one in found)
+
+
+def _marked_topic(
+    topic: VchannelRecord, parts: Mapping[str, VchannelRecord], held: Mapping[int, Retention]
+) -> Iterator[VchannelRecord]:
+    found = [held[one.vcid] for one in (topic, *parts.values()) if one.vcid in held]
+    wanted = retention_of(topic)
+    if not all(_agrees(one, wanted) for one in found):
+        topic = unsettled(topic, max(one.policy.version for one in found) + 1)
+    names = (partition_name(topic.name, index) for index in range(1, topic.partitions))
+    listed = set(takewhile(parts.__contains__, names))
+    if topic.state is Life.ACTIVE and len(listed) + 1 < topic.partitions:
+        # The topic grew while the backup was reading the records.
+        topic = replace(topic, partitions=len(listed) + 1)
+        parts = {name: one if name in listed else _deleting(one) for name, one in parts.items()}
+    yield from (topic, *parts.values())
+
+
+def _deleting(record: VchannelRecord) -> VchannelRecord:
+    return replace(record, state=Life.DELETING)
 
 
 def _agrees(found: Retention, wanted: Retention) -> bool:
