@@ -332,7 +332,7 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
 
 
 def _channel(before: Values, after: bytes, key: str) -> bytes | None:
-    """Return a channel's earlier record, unless it was deleted during the backup.
+    """Return a channel's earlier record with its later settings, unless it was deleted meanwhile.
 
     In that case its log may already contain the deletion. Returns None if the channel is in a log
     that is newer than the backup.
@@ -340,7 +340,21 @@ def _channel(before: Values, after: bytes, key: str) -> bytes | None:
     old, now = (_decoded(value, codec.VCHANNELS, key) for value in (before[key], after))
     if now.state is Life.DELETED or (now.state is Life.DELETING and now.vcid == old.vcid):
         return after
-    return before[key] if codec.PCHANNELS.prefix + old.pchannel in before else None
+    if codec.PCHANNELS.prefix + old.pchannel not in before:
+        return None
+    if now.vcid != old.vcid:
+        return before[key]
+    # The logs may already have deleted messages under the later settings, so those count.
+    return _encoded(
+        replace(
+            old,
+            attributes=now.attributes,
+            retention_age_s=now.retention_age_s,
+            retention_bytes=now.retention_bytes,
+            policy_version=now.policy_version,
+            is_policy_unsettled=now.is_policy_unsettled,
+        )
+    )
 
 
 def _all(values: Values, table: codec.Table[R]) -> list[R]:

@@ -17,6 +17,11 @@ from woodpecker.testing.virtual import on_virtual_time
 pytestmark = pytest.mark.usefixtures("no_threads")
 
 
+async def add_a_log(client):
+    await ask_coordinator(client._env, AddPchannels(count=2), "more logs", changes=True)
+    await asyncio.sleep(5)
+
+
 def in_logs(service):
     """By name, the age, compaction and size that each partition has in its log."""
     folds = [owner.serving.sequencer.fold for owner in service.node.owners.values()]
@@ -42,19 +47,20 @@ def in_logs(service):
     ],
 )
 @on_virtual_time
-async def test_a_change_during_the_backup_is_undone_in_every_log(tmp_path, created, changed):
+async def test_a_change_during_the_backup_is_restored_in_every_log(tmp_path, created, changed):
     async with a_store() as store:
         async with service_on(store) as service:
             client = service.native
-            await client.create_channel("t", partitions=2, own_log=True, **created)
-            before = in_logs(service)
+            await add_a_log(client)
+            await client.create_channel("t", partitions=2, **created)
             await back_up(store, tmp_path, lambda: client.alter_channel("t", **changed))
+            after = in_logs(service)["t"]
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
             await asyncio.sleep(10)
-            assert in_logs(service) == before
+            assert in_logs(service) == {"t": after, "t:1": after}
             channel = await service.native.open_channel("t")
-            assert channel.retention_age_s == created.get("retention_age_s")
-            assert (channel.compaction is not None) == ("compact" in created)
+            is_compacted = channel.compaction is not None
+            assert (channel.retention_age_s, is_compacted, channel.retention_bytes) == after
 
 
 @on_virtual_time
@@ -64,8 +70,8 @@ async def test_nothing_expires_before_the_coordinator_has_settled_the_channel(
     async with a_store() as store:
         async with service_on(store) as service:
             client = service.native
-            await send(await client.create_channel("t", own_log=True), [1, 2])
-            await back_up(store, tmp_path, lambda: client.alter_channel("t", retention_age_s=60))
+            await send(await client.create_channel("t", retention_age_s=60), [1, 2])
+            await back_up(store, tmp_path, lambda: client.alter_channel("t", retention_age_s=0))
         await asyncio.sleep(3600)
         monkeypatch.setattr(Changes, "repair", lambda *_: asyncio.sleep(0))
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
@@ -85,7 +91,7 @@ async def test_a_channel_that_was_deleted_during_the_backup_can_be_created_again
     async with a_store() as store:
         async with service_on(store) as service:
             client = service.native
-            await ask_coordinator(client._env, AddPchannels(count=2), "more logs", changes=True)
+            await add_a_log(client)
             await client.create_channel("t", partitions=before, own_log=before == 1)
             await back_up(store, tmp_path, recreate)
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
@@ -117,6 +123,8 @@ async def test_a_job_that_is_rejected_during_the_backup_is_among_the_dead_letter
                 await reject(first)
                 await back_up(store, tmp_path, lambda: reject(second))
             assert await read(failed) == [1, 2]
+            await asyncio.sleep(10)
+            assert await read(jobs) == ([] if age_s else [1, 2, 3])
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
             await asyncio.sleep(10)
             failed = await service.native.open_channel("failed")

@@ -62,9 +62,18 @@ def removed_end_of(record: Trim | Cut) -> tuple[int, int]:
 
 
 def with_holds(
-    fold: Fold, vcid: int, expiry: Expiry, *, subscribed: Position | None, held_tick: int
+    fold: Fold,
+    vcid: int,
+    expiry: Expiry,
+    *,
+    subscribed: Position | None,
+    held_tick: int,
+    dead: int = NOT_HELD,
 ) -> Expiry:
-    """Add the holds of a channel's lowest subscription [C22] and of its queues [C90]."""
+    """Add the holds of a channel's lowest subscription [C22] and of its queues [C90].
+
+    ``dead`` is the offset from which a backup may need the originals of dead letters [C133].
+    """
     subscribed = subscribed or Position(NOT_HELD)
     queued = [row.first for row in fold.queues.of_channel(vcid) if row.settings.holds]
     return structs.replace(
@@ -72,7 +81,7 @@ def with_holds(
         held_seq=subscribed.seq,
         # Without the index in the record, the next leader would find the subscription out of range.
         held_index=subscribed.index if fold.features >= EXACT_STARTS else 0,
-        held_offset=min(queued, default=NOT_HELD),
+        held_offset=min([dead, *queued]),
         held_tick=held_tick,
     )
 

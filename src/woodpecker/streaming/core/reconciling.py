@@ -98,7 +98,8 @@ def _marked_topic(
     listed = set(takewhile(parts.__contains__, names))
     if topic.state is Life.ACTIVE and len(listed) + 1 < topic.partitions:
         # The topic grew while the backup was reading the records.
-        topic = replace(topic, partitions=len(listed) + 1)
+        count = len(listed) + 1
+        topic = replace(topic, partitions=count, covered=min(topic.covered, count))
         parts = {name: one if name in listed else _deleting(one) for name, one in parts.items()}
     yield from (topic, *parts.values())
 

@@ -47,6 +47,7 @@ from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
+from woodpecker.streaming.node.read.letter_holds import DeadLetterHolds
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
@@ -160,6 +161,7 @@ class PchannelLeader:
         )
         self.ages = Ages(self.sequencer, context.records)
         self.subscriptions = Subscriptions(self)
+        self.letter_holds = DeadLetterHolds(log, fold, runtime)
         self.listeners = TailListeners()
         self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
+from woodpecker.streaming.node.read.letter_holds import DeadLetterHolds
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
@@ -41,6 +42,7 @@ class Serving(Protocol):
     starts: KnownStarts
     ages: Ages
     subscriptions: Subscriptions
+    letter_holds: DeadLetterHolds
     runtime: Runtime
     settings: StreamSettings
     counts: Counts

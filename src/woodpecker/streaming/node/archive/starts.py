@@ -35,6 +35,7 @@ class Starts:
     async def checked(self, vcid: int, expiry: Expiry) -> Expiry:
         """Return the part of ``expiry`` that may be removed. Raises: Unavailable."""
         leader = self._leader
+        await leader.letter_holds.release(vcid)
         if not await leader.ages.is_valid(vcid):
             return Expiry()
         await leader.subscriptions.load()

@@ -153,6 +153,7 @@ async def apply_age(serving: Serving, vcid: int) -> None:
         return
     await serving.subscriptions.load()
     now_us = cutoff.tick + age_s * 1_000_000
+    await serving.letter_holds.release(vcid)
     expiry = held(serving, vcid, aged, now_us)
     if cutoff.applied.get(vcid) == expiry or not may_expire(fold, vcid, expiry):
         return
@@ -187,6 +188,7 @@ def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
         structs.replace(expiry, tick=min(expiry.tick, serving.isolation.held_tick(vcid, now_us))),
         subscribed=serving.subscriptions.lowest(vcid),
         held_tick=now_us - serving.settings.cursor_hold_s * 1_000_000,
+        dead=serving.letter_holds.lowest(vcid),
     )
 
 

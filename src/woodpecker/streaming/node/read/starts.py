@@ -12,6 +12,7 @@ from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.archive_search import read_low
 from woodpecker.streaming.core.assembly import read_from
 from woodpecker.streaming.core.fold import Vchannel
+from woodpecker.streaming.core.history import of_later_copy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.values import Position, Start, StartForm
@@ -59,14 +60,7 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
         and others.
     """
     channel = await channel_of(place, vcid)
-    if refusal := place.history.refusal(Position(start.value, start.index, term=start.term)):
-        raise Refused(refusal)
-    if start.term > place.term:
-        raise Refused(
-            moved(
-                f"that position belongs to term {start.term}, but this leader has term {place.term}"
-            )
-        )
+    await _check_term(place, start)
     position = await _position_of(place, vcid, start)
     acked = place.sequencer.acked
     if position.seq > acked:
@@ -141,6 +135,17 @@ async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int)
     if position.seq < needed:
         position = Position(needed)
     return max(needed, await _low_of(place, position, acked))
+
+
+async def _check_term(place: Serving, start: Start) -> None:
+    """Raise Refused if a position comes from another history [C131], or from a newer leader."""
+    if refusal := place.history.refusal(Position(start.value, start.index, term=start.term)):
+        raise Refused(refusal)
+    if start.term > place.term:
+        if refusal := of_later_copy(start.term, place.term):
+            await place.prove()
+        text = f"that position belongs to term {start.term}, but this leader has term {place.term}"
+        raise Refused(refusal or moved(text))
 
 
 async def _position_of(place: Serving, vcid: int, start: Start) -> Position:
