@@ -22,8 +22,8 @@ def ages(service):
     return {one.retention_age_s for one in owner.serving.sequencer.fold.vchannels.values()}
 
 
-async def interrupt_change(service):
-    """Give an age to one partition of three, and return the orders that did not arrive."""
+async def interrupt_change(service, age_s, **change):
+    """Change the age of one partition of three, and return the orders that did not arrive."""
     call, orders = Owners.call, []
 
     async def crash_half_way(owners, pchannel, make):
@@ -35,42 +35,49 @@ async def interrupt_change(service):
                 )
         return await call(owners, pchannel, make)
 
-    await service.native.create_channel("t", partitions=3)
+    await service.native.create_channel("t", partitions=3, retention_age_s=age_s)
     with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidRequest, match="crashed"):  # noqa: PT012  the patch must end with the call
         patch.setattr(Owners, "call", crash_half_way)
-        await service.native.alter_channel("t", retention_age_s=3)
+        await service.native.alter_channel("t", **change)
     assert ages(service) == {None, 3}
+    # The description has the age for as long as any log applies it.
+    assert (await service.native.open_channel("t")).retention_age_s == 3
     return orders[1:]
 
 
+@pytest.mark.parametrize("more", [{}, {"compact": True}])
 @on_virtual_time
-async def test_an_interrupted_change_is_undone_and_its_delayed_orders_are_refused():
+async def test_an_interrupted_removal_is_undone_and_its_delayed_orders_are_refused(more):
     async with a_service() as service:
-        (delayed,) = await interrupt_change(service)
+        (delayed,) = await interrupt_change(service, 3, retention_age_s=0, **more)
         await asyncio.sleep(5)
         with pytest.raises(Refused, match="later change"):
             await delayed()
-        assert ages(service) == {None}
+        assert ages(service) == {3}
 
 
 @pytest.mark.parametrize(("level", "is_marked"), [(2, True), (LEVEL, True), (4, False)])
 @on_virtual_time
-async def test_the_next_coordinator_undoes_it(monkeypatch, level, is_marked):
+async def test_the_next_coordinator_gives_all_logs_the_age_of_the_record(
+    monkeypatch, level, is_marked
+):
     async with a_store() as store:
         records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
         await records.change(FEATURES, lambda _: Features(level=level))
         with monkeypatch.context() as patch:
             patch.setattr(Changes, "repair", lambda *_: asyncio.sleep(0))
             async with service_on(store) as service:
-                await interrupt_change(service)
+                await interrupt_change(service, None, retention_age_s=3)
         if not is_marked:
             # This is what release 27bd2caa left behind.
             await records.change(
-                VCHANNELS.key("t"), lambda old: replace(old, is_policy_unsettled=False)
+                VCHANNELS.key("t"),
+                lambda old: replace(old, retention_age_s=None, is_policy_unsettled=False),
             )
         async with service_on(store) as service:
             await asyncio.sleep(5)
-            assert ages(service) == {None}
+            age_s = 3 if is_marked else None
+            assert ages(service) == {age_s}
             for name in ("t", "t:1", "t:2"):
                 record = (await records.load(VCHANNELS.key(name))).record
-                assert (record.retention_age_s, record.is_policy_unsettled) == (None, False)
+                assert (record.retention_age_s, record.is_policy_unsettled) == (age_s, False)

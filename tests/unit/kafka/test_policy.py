@@ -162,7 +162,7 @@ async def test_an_inactive_setting_counts_only_where_it_keeps_more():
 
 @pytest.mark.parametrize("is_restarted", [False, True])
 @on_virtual_time
-async def test_an_interrupted_change_is_undone_in_every_partition(monkeypatch, is_restarted):
+async def test_an_interrupted_change_is_finished_in_every_partition(monkeypatch, is_restarted):
     send_policy, delayed = changing.send_policy, []
 
     async def crash_half_way(owners, partitions, policy):
@@ -172,7 +172,8 @@ async def test_an_interrupted_change_is_undone_in_every_partition(monkeypatch, i
 
     async def check(service):
         await asyncio.sleep(10)
-        assert kept(service) == [(False, None)] * 2
+        assert kept(service) == [(True, None)] * 2
+        assert (await service.native.open_channel("t")).compaction is not None
         assert not (await record_of(service)).is_policy_unsettled
 
     async with a_store() as store:

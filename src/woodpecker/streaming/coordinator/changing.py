@@ -1,9 +1,8 @@
 """Changes to a channel that exists: more partitions, another age or policy, other attributes.
 
-The record of the first partition is written last. A change that is interrupted therefore looks as
-if it had not begun, and repeating it finishes it. An age or a policy deletes messages, so such a
-change marks that record first. If nobody repeats it, the coordinator sends the old values again.
-The same repair follows a restore [C132].
+Repeating an interrupted change finishes it. New partitions become visible with the last write to
+the record of the first partition. A change of the age or policy marks that record first. If nobody
+repeats it, the coordinator sends the logs what the record says, as it does after a restore [C132].
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from dataclasses import replace
 from weakref import WeakValueDictionary
 
 from woodpecker.core.ids import check_name
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import VCHANNELS
@@ -27,6 +26,7 @@ from woodpecker.streaming.core import reconciling, topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
+from woodpecker.streaming.core.reconciling import Retention, retention_of
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
@@ -62,7 +62,7 @@ class Changes:
         self._directory = directory
         self._inheriting = Inheriting(records, owners, partitions)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._unsettled: set[str] = set()  # those whose running change may have sent a policy
+        self._unsettled: set[str] = set()  # those whose running change may have marked the record
 
     async def apply(self, request: ChangeChannel) -> VchannelRecord:
         """Change the channel, and repair a retention age that it must not have [C37].
@@ -134,7 +134,7 @@ class Changes:
         return await self._inheriting.cover(record)
 
     async def repair(self, name: str) -> None:
-        """Undo an interrupted change of policy, and remove an age that breaks C37."""
+        """Make the logs agree with the channel's record, and remove an age that breaks C37."""
         record = (await self._records.load(VCHANNELS.key(name))).record
         if record is not None and not record.topic and record.state in (Life.CREATING, Life.ACTIVE):
             await self.apply(ChangeChannel(name=name))
@@ -160,23 +160,25 @@ class Changes:
             or topic_attributes.must_set_ages(record.retention_age_s, age_s, names)
         )
         wanted = replace(record, attributes=attributes, retention_age_s=age_s)
+        if topic_attributes.PREFIX + RETENTION_BYTES in names:
+            # An earlier release stored a size in a field of its own, which the setting replaces.
+            wanted = replace(wanted, retention_bytes=None)
         version = record.policy_version
         if reconciling.needs_mark(record, wanted) or (
             must_check and not await self._resend(record)
         ):
-            version = await self._mark(record)
-            await self._settle(replace(wanted, policy_version=version))
+            version = await self._change_retention(record, wanted)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             before = _still(record, before, version)
-            # An earlier release stored a size in a field of its own, which the setting replaces.
-            is_size_named = topic_attributes.PREFIX + RETENTION_BYTES in names
             return replace(
                 before,
                 partitions=max(before.partitions, count),
-                attributes=_changed(before, request)[0],
+                attributes=attributes
+                if before.attributes == attributes
+                else _changed(before, request)[0],
                 retention_age_s=age_s,
-                retention_bytes=None if is_size_named else before.retention_bytes,
+                retention_bytes=wanted.retention_bytes,
                 is_policy_unsettled=False,
             )
 
@@ -190,47 +192,66 @@ class Changes:
         if any(name.startswith(topic_attributes.PREFIX) for name in names):
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             told = [after, *await self._partitions.of(after)]
-            await in_waves(lambda one: self._tell_leader(one, after), told, MADE_AT_ONCE)
+            retention = retention_of(after)
+            await in_waves(lambda one: self._tell_leader(one, retention), told, MADE_AT_ONCE)
         return after
 
     async def _resend(self, record: VchannelRecord) -> bool:
         """Send what the record says again, and return False if a partition has a later version."""
         try:
-            await self._settle(record)
+            await self._settle(record, retention_of(record))
         except Refused as error:
             if error.refusal.kind is not ErrorCode.INVALID:
                 raise
             return False
         return True
 
-    async def _mark(self, record: VchannelRecord) -> int:
-        """Note in the record that its logs are about to differ, and return the new version."""
+    async def _change_retention(self, record: VchannelRecord, wanted: VchannelRecord) -> int:
+        """Bring the age and policy of ``wanted`` into all logs, and return their version."""
+        try:
+            for shown, retention in reconciling.steps_of(record, wanted):
+                record = await self._mark(record, shown)
+                await self._settle(record, retention.with_version(record.policy_version))
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"channel {record.name!r} may have been changed: {error}"
+            ) from error
+        return record.policy_version
+
+    async def _mark(self, record: VchannelRecord, shown: VchannelRecord) -> VchannelRecord:
+        """Store the settings of ``shown``, with the mark that the logs may differ from them."""
         # A log that an older release restored may know later versions, but none later than now.
         now_ms = self._runtime.now_us() // 1000
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
                 raise no_channel(record.name)
-            if (before.attributes, before.retention_age_s) != (
+            if (before.attributes, before.policy_version) != (
                 record.attributes,
-                record.retention_age_s,
+                record.policy_version,
             ):
                 raise _overtaken(record.name)
-            return reconciling.unsettled(before, now_ms)
+            return replace(
+                reconciling.unsettled(before, now_ms),
+                attributes=shown.attributes,
+                retention_age_s=shown.retention_age_s,
+                retention_bytes=shown.retention_bytes,
+            )
 
         self._unsettled.add(record.name)
         stored = await self._records.change(VCHANNELS.key(record.name), decide)
-        return stored.record.policy_version
+        self._directory.forget(record.name)
+        return stored.record
 
-    async def _settle(self, topic: VchannelRecord) -> None:
-        """Bring the policy and age of ``topic`` into the logs of those partitions that lack them."""
+    async def _settle(self, topic: VchannelRecord, retention: Retention) -> None:
+        """Bring a policy and an age into the logs of those partitions that lack them."""
         others = await self._partitions.of(topic)
-        policy = reconciling.retention_of(topic).policy
+        policy = retention.policy
         # The policy goes first, because its version also keeps out delayed orders for an age.
         if policy != DEFAULT_POLICY and await find_level(self._records) >= ARCHIVE:
             await send_policy(self._owners, [*others, topic], policy)
-        await in_waves(lambda one: self._keep(one, topic), others, MADE_AT_ONCE)
-        await self._tell_leader(topic, topic)
+        await in_waves(lambda one: self._keep(one, retention), others, MADE_AT_ONCE)
+        await self._tell_leader(topic, retention)
 
     async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:
         """Create the missing partitions, and return how many there are."""
@@ -244,19 +265,19 @@ class Changes:
             await self._inheriting.prepare(record, count)
         return count
 
-    async def _keep(self, record: VchannelRecord, topic: VchannelRecord) -> None:
+    async def _keep(self, record: VchannelRecord, retention: Retention) -> None:
         """Set the age of a partition: first in its log, where it takes effect."""
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != record.vcid:
                 raise no_channel(record.name)
-            return replace(before, retention_age_s=topic.retention_age_s)
+            return replace(before, retention_age_s=retention.age_s)
 
-        await self._tell_leader(record, topic)
-        if record.retention_age_s != topic.retention_age_s:
+        await self._tell_leader(record, retention)
+        if record.retention_age_s != retention.age_s:
             await self._records.change(VCHANNELS.key(record.name), decide)
 
-    async def _tell_leader(self, record: VchannelRecord, topic: VchannelRecord) -> None:
+    async def _tell_leader(self, record: VchannelRecord, retention: Retention) -> None:
         """The leader writes nothing if the partition has this age already."""
 
         def make(term: int) -> AppendControl:
@@ -265,8 +286,8 @@ class Changes:
                 term=term,
                 kind="vc-keep",
                 vcid=record.vcid,
-                retention_age_s=topic.retention_age_s,
-                version=topic.policy_version,
+                retention_age_s=retention.age_s,
+                version=retention.policy.version,
             )
 
         await self._owners.call(record.pchannel, make)

@@ -3,6 +3,7 @@
 [C132] The record says what the logs should hold. Whenever they may differ, the record is marked as
 CREATING, DELETING or unsettled, and the coordinator brings the logs into line. A change sets the
 mark before it touches a log. A restore, whose logs are newer than its records, sets it afterwards.
+At no moment does a log delete more than the record says.
 """
 
 from __future__ import annotations
@@ -29,6 +30,10 @@ class Retention(NamedTuple):
     age_s: int | None
     policy: Policy
 
+    def with_version(self, version: int) -> Retention:
+        """Return the same settings under another version."""
+        return Retention(self.age_s, structs.replace(self.policy, version=version))
+
 
 def retention_of(topic: VchannelRecord) -> Retention:
     """Return what the record of a topic asks of each partition."""
@@ -46,6 +51,42 @@ def retention_in(fold: Fold) -> dict[int, Retention]:
 def needs_mark(before: VchannelRecord, after: VchannelRecord) -> bool:
     """Return whether a change must mark the record before it writes to a log."""
     return before.is_policy_unsettled or retention_of(before) != retention_of(after)
+
+
+def steps_of(
+    before: VchannelRecord, after: VchannelRecord
+) -> list[tuple[VchannelRecord, Retention]]:
+    """Return the steps of a change. Each stores a marked record, and then sends a retention.
+
+    Deleted messages cannot be brought back. So what keeps more reaches the logs before the record
+    shows it, and what deletes more reaches them afterwards.
+    """
+    old, new = retention_of(before), retention_of(after)
+    both = _keeping_both(old, new)
+    if both == old:
+        return [(after, new)]
+    return [(before, both)] if both == new else [(before, both), (after, new)]
+
+
+def _keeping_both(old: Retention, new: Retention) -> Retention:
+    """Return a retention that deletes only what both of these delete."""
+    was, now = old.policy, new.policy
+    size = _larger(was.retention_bytes, now.retention_bytes)
+    policy = Policy(retention_bytes=size, version=now.version)
+    if was.compact and now.compact:
+        policy = structs.replace(
+            now,
+            delete=was.delete and now.delete,
+            retention_bytes=size,
+            min_compaction_lag_ms=max(was.min_compaction_lag_ms, now.min_compaction_lag_ms),
+            max_compaction_lag_ms=max(was.max_compaction_lag_ms, now.max_compaction_lag_ms),
+            delete_retention_ms=max(was.delete_retention_ms, now.delete_retention_ms),
+        )
+    return Retention(_larger(old.age_s, new.age_s), policy)
+
+
+def _larger(one: int | None, other: int | None) -> int | None:
+    return None if one is None or other is None else max(one, other)
 
 
 def unsettled(topic: VchannelRecord, least_version: int) -> VchannelRecord:
@@ -111,7 +152,7 @@ def _deleting(record: VchannelRecord) -> VchannelRecord:
 def _agrees(found: Retention, wanted: Retention) -> bool:
     # A log gets no policy below feature level 3, so its version may be behind the record's.
     version = max(found.policy.version, wanted.policy.version)
-    return (found.age_s, structs.replace(found.policy, version=version)) == wanted
+    return found.with_version(version) == wanted
 
 
 def suspend_retention(fold: Fold, vcid: int) -> None:

@@ -53,6 +53,13 @@ RESTORES = Part(
             SettlingModel,
             needs_mark=lambda before, _: before.is_policy_unsettled,
         ),
+        _mutant(
+            "the record always changes last", SettlingModel, steps_of=lambda old, _: [(old, None)]
+        ),
+        _mutant(
+            "the record always changes first", SettlingModel, steps_of=lambda _, new: [(new, None)]
+        ),
+        _mutant("a restore leaves retention running", SettlingModel, suspends=False),
         _mutant("an order for the age has no version", SettlingModel, sends_version=False),
         _mutant(
             "a restore marks no record", SettlingModel, marked_records=lambda records, *_: records

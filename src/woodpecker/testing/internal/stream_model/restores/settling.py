@@ -1,5 +1,7 @@
 """A log has the age of its channel's record whenever that record has no mark [C132].
 
+It never has a shorter one, even while the record is marked.
+
 Each order may arrive at any later time, also twice. The coordinator may crash between any two
 steps, and a restore pairs the log with an earlier record.
 """
@@ -39,6 +41,8 @@ class SettlingModel(Model[State]):
 
     needs_mark: Callable[[VchannelRecord, VchannelRecord], bool] = reconciling.needs_mark
     marked_records: Callable[..., Iterable[VchannelRecord]] = reconciling.marked_records
+    steps_of: Callable[..., list[tuple[VchannelRecord, Retention]]] = reconciling.steps_of
+    suspends: bool = True
     sends_version: bool = True
 
     def starts(self) -> list[State]:
@@ -49,6 +53,8 @@ class SettlingModel(Model[State]):
         return f"{move}   [age {after.record.retention_age_s}, in the log {after.log.age_s}]"
 
     def fault(self, state: State) -> str | None:
+        if state.log.age_s is not None and state.record.retention_age_s is None:
+            return "the log deletes messages that the record says are kept"
         if state.record.is_policy_unsettled or state.record.retention_age_s == state.log.age_s:
             return None
         return "the log has another age than the record, and nobody will repair that"
@@ -62,9 +68,11 @@ class SettlingModel(Model[State]):
             yield "a backup reads the record", state._replace(copied=state.record)
         else:
             (record,) = self.marked_records([state.copied], {VCID: state.log}, ())
+            is_suspended = self.suspends and record.is_policy_unsettled
+            log = state.log._replace(age_s=None) if is_suspended else state.log
             yield (
                 "it copies the log, and is restored",
-                State(record, state.log, changes=CHANGES + 1),
+                State(record, log, changes=CHANGES + 1),
             )
 
     def _coordinator(self, state: State) -> Iterator[tuple[str, State]]:
@@ -84,8 +92,11 @@ class SettlingModel(Model[State]):
 
     def _begin(self, state: State, age_s: int | None) -> State:
         record = state.record
-        if self.needs_mark(record, replace(record, retention_age_s=age_s)):
-            record = reconciling.unsettled(record, 0)
+        wanted = replace(record, retention_age_s=age_s)
+        if self.needs_mark(record, wanted):
+            # A change of the age alone has only one step.
+            ((shown, _),) = self.steps_of(record, wanted)
+            record = reconciling.unsettled(shown, 0)
         running = replace(record, retention_age_s=age_s, is_policy_unsettled=False)
         policies = (*state.policies, reconciling.retention_of(running))
         return state._replace(
