@@ -27,9 +27,9 @@ from woodpecker.runtime.tasks import cancel_and_wait
 TICK_MS = 60_000.0
 SWEEP_MS = 6 * 3_600_000.0
 FIRST_SWEEP_MS = 600_000.0  # short-lived processes never sweep
-LOCAL_TICKS = 10  # without the lease, every so many ticks this machine's own files are seen to
+LOCAL_TICKS = 10  # without the lease, local files are checked once in this many ticks
 SETTLE_MS = 120_000  # a segment closed this recently is left to the process that closed it
-LEAVE_MS = 300_000  # ... and to the nodes that hold it (kind quorum), if they can be asked
+LEAVE_MS = 300_000  # the same, for the nodes that hold a quorum segment, if they are reachable
 LEASE = keys.lease("background")
 LEASE_TTL_MS = 30_000
 JOBS = 2  # logs worked on at the same time
@@ -97,7 +97,8 @@ class BackgroundWorker:
         self._pending: dict[str, _Job] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         self._trouble: dict[str, _Trouble] = {}
-        self._clocks: dict[str, int | None] = {}  # storage -> its clock minus ours, of this tick
+        # Each storage's clock minus ours, measured once per tick.
+        self._clocks: dict[str, int | None] = {}
         self._wake = env.hub.has_work
         self._loop: asyncio.Task[None] | None = None
         self._lease: Lease | None = None
@@ -115,7 +116,7 @@ class BackgroundWorker:
         self._loop = self._env.runtime.spawn(self._run(), "woodpecker background")
 
     async def stop(self) -> None:
-        """End at once; what was begun is finished by whoever comes next."""
+        """Stop at once. The next worker finishes any interrupted work."""
         await cancel_and_wait(self._loop, *self._running.values())
         self._loop = None
         self._running.clear()
@@ -124,9 +125,11 @@ class BackgroundWorker:
             await lease.release()
 
     async def run_once(self, name: str | None = None, *, sweep: bool = True) -> WorkReport:
-        """Do now all there is to do for one log or for all, one after the other, without the lease.
+        """Do all due work now, for one log or for each log in turn, without taking the lease.
 
-        Raises: NotFound: no log of that name, living or dead. Failures of single logs are reported.
+        Failures of single logs are returned in the report.
+
+        Raises: NotFound: neither a log nor a tombstone has that name.
         """
         report = WorkReport()
         self._clocks.clear()
@@ -152,7 +155,7 @@ class BackgroundWorker:
             self._start_jobs()
 
     async def _wait(self) -> None:
-        """Until there is news, a tick is due, or a log may be tried again."""
+        """Wait until there is new work, a tick is due, or a log may be retried."""
         due_ms = [self._next_tick_ms]
         if len(self._running) < JOBS:
             waiting = [name for name in self._pending if name not in self._running]
@@ -180,7 +183,7 @@ class BackgroundWorker:
         return name not in self._running and not (trouble and trouble.not_before_ms > now_ms)
 
     async def _job(self, name: str, job: _Job) -> None:
-        """One log's work; a failure is remembered, never raised."""
+        """Do the work for one log. A failure is recorded and never raised."""
         try:
             seen = await self._env.catalog.load(name)
             if seen.manifest is not None:
@@ -230,7 +233,7 @@ class BackgroundWorker:
         self._ticks += 1
         self._clocks.clear()
         if not self._env.has_rights:
-            return  # others sweep
+            return  # clients with access to the store do this work
         if self._lease is None or self._lease.lost:
             self._lease = await self._env.catalog.store.acquire_lease(
                 LEASE, self._holder, LEASE_TTL_MS
@@ -250,7 +253,7 @@ class BackgroundWorker:
                 self._pending.setdefault(manifest.name, _Job(sweep=sweep, settle_ms=SETTLE_MS))
 
     async def _look_after_files(self) -> None:
-        """Only this machine can seal or drop what lies in its buffer directory."""
+        """Seal or drop the files in the buffer directory, which only this machine can reach."""
         async for manifest in self._manifests(None):
             if has_unsealed(manifest, Kind.FILE):
                 self._pending.setdefault(manifest.name, _Job(settle_ms=SETTLE_MS))
@@ -264,7 +267,7 @@ class BackgroundWorker:
         while page := await store.list(keys.LOGS, start_after=start_after):
             for index, record in enumerate(page):
                 if index % DECODED_AT_ONCE == 0:
-                    await self._env.runtime.sleep_ms(0)  # others want the loop, too
+                    await self._env.runtime.sleep_ms(0)  # let other tasks run
                 try:
                     manifest = records.decode_manifest(record.value, where=record.key)
                 except WoodpeckerError as error:
@@ -298,7 +301,8 @@ class BackgroundWorker:
             if not is_import(manifest, env.runtime.now_us() // 1000):
                 report.deleted += await finish_deletions(env, name)
             return
-        # In turn: under full load sealing never catches up, and the disk would fill meanwhile.
+        # Alternate between trimming and sealing. Under full load sealing never catches up, and the
+        # disk would fill if trimming had to wait for it.
         while await self._trim_and_seal(manifest, job, report):
             manifest = await env.catalog.read(name, log_id=log_id)
             if not any(segment.state is State.CLOSED for segment in manifest.segments):
@@ -309,7 +313,7 @@ class BackgroundWorker:
                 report.deleted += await finish_deletions(env, name)
 
     async def _trim_and_seal(self, manifest: Manifest, job: _Job, report: WorkReport) -> bool:
-        """One round; whether it sealed anything."""
+        """Trim, seal and page once. Return whether anything was sealed."""
         env, name, log_id = self._env, manifest.name, manifest.log_id
         await apply_retention(env, manifest, store_ms=await self._store_ms(manifest))
         report.dropped += await drop_trimmed(env, name, log_id=log_id)
@@ -321,13 +325,13 @@ class BackgroundWorker:
         return sealed > 0
 
     async def _hand_over(self, manifest: Manifest) -> None:
-        """All that can be done without rights on the store: tell the nodes that there is work."""
+        """Ask the nodes to seal, which is all that a client without access to the store can do."""
         segment = first_to_seal(manifest)
         if segment is not None:
             await hand_over(self._env, manifest, segment)
 
     async def _store_ms(self, manifest: Manifest) -> int | None:
-        """The store's clock now, where retention needs it; asked for once a tick."""
+        """Return the store's time if retention needs it. The store is asked once per tick."""
         options = manifest.options
         if options.retention_age_s is None and options.retention_bytes is None:
             return None

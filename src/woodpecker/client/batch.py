@@ -1,4 +1,4 @@
-"""Batches: what readers hand out. A run of entries of one verified block, decoded when asked for."""
+"""The batches that readers return: consecutive entries of one verified block, decoded lazily."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class CallerColumn:
     data: bytes
 
 
-# made from ready fields, past Entry.__new__: everything about an entry then runs in C
+# This bypasses Entry.__new__, so that building an entry from checked fields runs entirely in C.
 _entry: Callable[[tuple[bytes, Headers, int, int]], Entry] = partial(
     tuple.__new__,
     Entry,
@@ -131,7 +131,7 @@ class Batch:
         ]
 
     def __iter__(self) -> Iterator[Entry]:
-        """The entries, made one by one."""
+        """Iterate over the entries, creating each one on demand."""
         block = self._block
         headers: Iterable[Headers] = repeat(()) if block.headers is None else self.headers
         times: Iterable[int] = self.timestamps_us

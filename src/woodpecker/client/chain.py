@@ -1,4 +1,4 @@
-"""Following one segment block by block: is it the chain that the manifest names, up to exactly E?"""
+"""Checks that a segment's blocks form the chain that the manifest describes, up to its end E."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from woodpecker.errors import Corrupt
 
 
 class ChainScan:
-    """Takes the blocks of one closed segment in order; keeps headers and register facts only.
+    """Checks the blocks of one closed segment in order, and keeps their headers and register facts.
 
     Args:
-        segment: with its end; an OPEN one can be followed too, but never completed.
-        where: names log and segment in messages.
+        segment: the segment, with its end. An OPEN one can be scanned too, but is never complete.
+        where: names the log and the segment in messages.
     """
 
     def __init__(self, log_id: str, segment: Segment, where: str) -> None:
@@ -57,7 +57,7 @@ class ChainScan:
 
     @property
     def is_complete(self) -> bool:
-        """Whether E has been reached."""
+        """Whether the segment's last block, E, has been added."""
         end = self.segment.end
         return end is not None and len(self.headers) == end.block + 1
 
@@ -77,7 +77,7 @@ class ChainScan:
         return fold(before, self.facts) if self.facts else before
 
     def tail(self, before: Register, offsets: Sequence[int], at: int) -> bytes:
-        """Index, register and footer for a sealed object with the blocks at these offsets."""
+        """Encode the index, register and footer of a sealed object with blocks at these offsets."""
         builder = IndexBuilder()
         for header, offset in zip(self.headers, offsets, strict=True):
             builder.add(header, offset)

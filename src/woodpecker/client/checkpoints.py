@@ -1,4 +1,4 @@
-"""The register at the borders of segments: from the nearest checkpoint, folded over blocks if need be."""
+"""Computes the register at a segment boundary from the nearest checkpoint and any later blocks."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from woodpecker.segments.prefetch import closing
 async def scan_blocks(
     env: Environment, manifest: Manifest, segment: Segment, pace: Pace | None = None
 ) -> ChainScan:
-    """Follow all blocks of a CLOSED segment, up to E. ``pace``: of the work.
+    """Scan all blocks of a CLOSED segment, up to its end E. ``pace`` throttles the work.
 
-    Raises: NotFound: sealed or gone meanwhile. Corrupt, Unavailable.
+    Raises: NotFound: the segment was sealed or removed meanwhile. Corrupt, Unavailable.
     """
     scan = ChainScan(manifest.log_id, segment, f"log {manifest.name!r} segment {segment.id}")
     source = env.source(manifest, segment)
@@ -68,7 +68,7 @@ async def register_after(env: Environment, manifest: Manifest, segment: Segment)
 
 
 async def _has_facts(env: Environment, manifest: Manifest, segment: Segment) -> bool:
-    """Whether a CLOSED segment may change the register. The header of its last block tells."""
+    """Whether a CLOSED segment may change the register, according to its last block's header."""
     assert segment.end is not None
     source = env.source(manifest, segment)
     try:
@@ -82,7 +82,7 @@ async def _has_facts(env: Environment, manifest: Manifest, segment: Segment) -> 
 
 
 def last_closed(manifest: Manifest) -> Segment | None:
-    """The newest closed segment: the manifest's checkpoint stands at its end."""
+    """Return the newest closed segment. The manifest's checkpoint is the register at its end."""
     closed = [segment for segment in manifest.segments if segment.end is not None]
     return closed[-1] if closed else None
 

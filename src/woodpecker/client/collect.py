@@ -1,5 +1,7 @@
-"""Garbage collection and orphan sweep of one living log: list first, read the manifest then, delete
-what ``core/collect.py`` proves that nothing can refer to any more.
+"""Collects the garbage and the orphans of a log that has not been deleted.
+
+It lists the objects first and reads the manifest afterwards. It then deletes those that
+``core/collect.py`` proves can never be referenced again.
 """
 
 from __future__ import annotations
@@ -35,11 +37,13 @@ BATCH_OBJECTS = 5_000
 async def collect_log(
     env: Environment, name: str, *, log_id: str | None = None, files_only: bool = False
 ) -> int:
-    """Delete what no one can need any more; returns how many objects and files.
+    """Delete the objects and files that can no longer be needed, and return their number.
 
-    Safe beside any number of writers, readers and other workers, and however late it is carried out.
+    This is safe alongside any number of writers, readers and other workers, however long the
+    deletes are delayed.
+
     Args:
-        files_only: only files in this machine's buffer directory.
+        files_only: delete only files in this machine's buffer directory.
     Raises: NotFound: the log is gone. Corrupt, Unavailable.
     """
     manifest = await env.catalog.read(name, log_id=log_id)
@@ -111,13 +115,13 @@ async def _batches(pages: AsyncIterator[Sequence[ObjectInfo]]) -> AsyncIterator[
 
 
 async def _collector(env: Environment, listed: Manifest, items: list[Item]) -> Collector:
-    """A judge over the manifest as it is now, after the items were listed."""
+    """Build a collector from a manifest that is read now, after the items were listed."""
     manifest = await env.catalog.read(listed.name, log_id=listed.log_id)
     return await on_kept(env, manifest, lambda now: _judge(env, now, items))
 
 
 async def _judge(env: Environment, manifest: Manifest, items: list[Item]) -> Collector:
-    """With whatever must be looked up in pages."""
+    """Build a collector, and load what it needs from the pages to decide about ``items``."""
     upper = None
     has_pages = any(isinstance(item, PageItem) for item in items)
     if has_pages and any(page.level > 0 for page in manifest.pages):
@@ -128,7 +132,7 @@ async def _judge(env: Environment, manifest: Manifest, items: list[Item]) -> Col
 
 
 def item_of(info: ObjectInfo) -> Item | None:
-    """What a listed object is to the collector; None: it is not for the sweep to judge."""
+    """Classify a listed object for the collector. None means that the sweep must ignore it."""
     match keys.parse_object(info.key):
         case BlockKey(segment_id=segment, number=number):
             return BlockItem(segment_id=segment, number=number, is_mark=is_mark_size(info.size))
@@ -168,7 +172,7 @@ def file_store(env: Environment, storage: str) -> SegmentStore | None:
 
 
 def file_ref(log_id: str, segment_id: int, token: str) -> SegmentRef:
-    """A file found here, of a segment that no manifest describes any more."""
+    """Return a reference to a local file whose segment is no longer in any manifest."""
     segment = Segment(
         id=segment_id,
         kind=Kind.FILE,

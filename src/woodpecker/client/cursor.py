@@ -1,9 +1,9 @@
-"""Cursors: named places in a log, kept with it, that hold its retention.
+"""Cursors are named positions that are stored with a log and hold back its retention.
 
-[L30] A cursor that is created, or moved back, is written first; then the manifest tells whether retention
-meant to trim above it. Retention publishes its intention first, then reads the cursors. So one of the
-two always sees the other. Who goes back also looks before he writes: nobody should build upon a place
-that will be taken back.
+[L30] To create a cursor or move it back, the client first writes it, and then reads the manifest to
+see whether retention intends to trim past it. Retention first publishes its intention, and then
+reads the cursors. So at least one of the two sees the other. A move back also checks the manifest
+before the write, so that nobody relies on a position that is about to be reverted.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ class Cursor:
 
 
 class _GoesBackError(Exception):
-    """The commit is below the position on record."""
+    """The commit would move the cursor below its stored position."""
 
 
 def cursors_of(env: Environment) -> Cursors:
@@ -209,10 +209,10 @@ def cursors_of(env: Environment) -> Cursors:
 async def open_cursor(
     env: Environment, log: str, log_id: str, name: str, *, start: int | str = "earliest"
 ) -> Cursor:
-    """The cursor ``name``, created at ``start`` if there is none.
+    """Open the cursor ``name``, and create it at ``start`` if it does not exist.
 
     Args:
-        start: a seq, "earliest" or "latest"; without meaning if the cursor exists.
+        start: a seq, "earliest" or "latest". It is ignored if the cursor exists.
     Raises:
         InvalidRequest: bad name or start. OutOfRange: below what is kept, or beyond the tail.
         NotFound: the log is gone. OutcomeUnknown, Unavailable.
@@ -226,7 +226,7 @@ async def open_cursor(
         fresh = records.Cursor(position=await _start_position(env, log, log_id, start))
         stored = await cursors.change(log_id, name, partial(_unless_there, fresh))
         if not stored.is_written:
-            break  # somebody else was faster and sees to the rest
+            break  # another client created it first, and does the check below
         try:
             await _check_kept(env, log, log_id, name, fresh.position)
         except NotFound:
@@ -236,7 +236,8 @@ async def open_cursor(
             await cursors.restore(log_id, stored, None)
             if start != "earliest" or attempt == CREATE_TRIES:
                 raise
-            stored = await cursors.load(log_id, name)  # trimmed meanwhile: from the new beginning
+            # The log was trimmed meanwhile, so try again at its new start.
+            stored = await cursors.load(log_id, name)
         else:
             break
     return Cursor(env, log, log_id, stored)
@@ -281,7 +282,7 @@ async def _start_position(env: Environment, log: str, log_id: str, start: int | 
 
 
 async def _check_kept(env: Environment, log: str, log_id: str, name: str, position: int) -> None:
-    """After a write: would retention have seen the cursor there? Raises: OutOfRange, NotFound."""
+    """Check that ``position`` is neither trimmed nor about to be. Raises: OutOfRange, NotFound."""
     manifest = await env.catalog.read(log, log_id=log_id)
     earliest = _earliest(manifest)
     if position < earliest:

@@ -1,8 +1,8 @@
-"""Deleting a log: a take-over, then a tombstone, then the objects go.
+"""Deletes a log: takes it over, writes a tombstone, and then deletes its objects.
 
-From the take-over on nobody else can open the log (``deleting``); from the tombstone on its name is
-free. End marks stay for 30 days more, so that a writer that slept meets them; a grave in the record
-remembers that. Killed at any point, ``finish_deletions`` goes on.
+The takeover sets ``deleting``, so nobody else can open the log. The tombstone frees its name. End
+marks stay for 30 more days to fence a writer that was paused, and a ``Grave`` in the manifest keeps
+track of them. If the process is killed at any point, ``finish_deletions`` resumes the work.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from woodpecker.observability.names import Counter, Event
 
 TAKE_OVER_TRIES = 8
 GRAVE_MS = 30 * 86_400_000
-IMPORT_MS = 86_400_000  # an import that has not ended after a day is taken for dead
+IMPORT_MS = 86_400_000  # an import that is unfinished after a day is considered dead
 
 _log = logging.getLogger("woodpecker.background")
 
@@ -41,16 +41,22 @@ _log = logging.getLogger("woodpecker.background")
 async def delete_log(
     env: Environment, name: str, *, force: bool = False, log_id: str | None = None
 ) -> None:
-    """Delete a log for good. An open writer is fenced; what it had acknowledged is deleted as well.
+    """Delete a log permanently, including acknowledged entries. An open writer is fenced.
+
+    If the call is cancelled, the log may be half deleted, so that nobody can open it. Repeat the
+    call or run ``gc``.
 
     Args:
-        force: do not fence, nor ask whether a service uses the log. A person's decision: a writer that still
-            runs may go on acknowledging entries, which are lost, until it next reads the metadata.
-        log_id: only this incarnation of the name.
+        force: skip fencing, and the check whether a service uses the log. A person must decide
+            this, because a running writer may keep acknowledging entries, which are lost, until it
+            next reads the metadata.
+        log_id: delete the log only if it has this id.
     Raises:
-        NotFound: no such log. Unavailable: the OPEN segment cannot be fenced from here; ``force``
-        would skip that. InvalidRequest: a service uses the log. OutcomeUnknown: call it again. Others as for opening a writer.
-    Cancellation: the log may be half deleted: nobody can open it; call it again, or run ``gc``.
+        NotFound: there is no such log.
+        Unavailable: the OPEN segment cannot be fenced from here. ``force`` skips that step.
+        InvalidRequest: a service uses the log.
+        OutcomeUnknown: repeat the call.
+        Also the errors of opening a writer.
     """
     manifest = (await env.catalog.load(name)).manifest
     if manifest is None or manifest.is_tombstone or log_id not in (None, manifest.log_id):
@@ -68,9 +74,11 @@ async def delete_log(
 
 
 async def finish_deletions(env: Environment, name: str) -> int:
-    """Go on with everything that deletions of logs of this name left to do; returns objects deleted.
+    """Finish earlier deletions of logs with this name, and return the number of deleted objects.
 
-    A deletion begun and killed is ended; graves are emptied, and removed when 30 days have passed.
+    This completes an interrupted deletion, deletes the data that each grave refers to, and removes
+    graves after 30 days.
+
     Raises: as ``delete_log``.
     """
     manifest = (await env.catalog.load(name)).manifest
@@ -109,7 +117,10 @@ def is_import(manifest: Manifest, now_ms: int) -> bool:
 
 
 async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
-    """Take over, fence, close, write the tombstone; whoever else does the same meanwhile, helps."""
+    """Take the log over, fence and close its segment, and write the tombstone.
+
+    This also succeeds if a concurrent deletion writes the tombstone first.
+    """
     name, log_id = manifest.name, manifest.log_id
     for attempt in range(1, TAKE_OVER_TRIES + 1):
         try:
@@ -141,7 +152,10 @@ async def _fence(env: Environment, manifest: Manifest, owner: Ownership) -> None
 
 
 async def _tell_holders(env: Environment, manifest: Manifest) -> None:
-    """Nodes that hold un-sealed segments of the log may let them go; untold, they find out later."""
+    """Tell the nodes that they can drop the log's unsealed segments.
+
+    If this fails, they find out later.
+    """
     for segment in manifest.segments:
         if segment.sealed is None:
             with contextlib.suppress(WoodpeckerError):
@@ -156,7 +170,7 @@ async def _clean(env: Environment, name: str, log_id: str) -> None:
 
 
 async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
-    """Delete what a deleted log has left; once 30 days have passed its end marks and grave too."""
+    """Delete a deleted log's remaining data, and after 30 days also its end marks and grave."""
     is_due = await _is_due(env, grave)
     count = 0
     for storage in grave.storages:
@@ -164,7 +178,7 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
         count += await _drop_files(env, grave.log_id, storage)
     await cursors_of(env).purge(grave.log_id)
     env.observer.count(Counter.GC_DELETED, count)
-    if is_due and count == 0:  # nothing came to light in a whole pass
+    if is_due and count == 0:  # a complete pass found nothing left
         await env.catalog.change(name, RemoveGrave(log_id=grave.log_id))
     return count
 
@@ -186,7 +200,11 @@ async def _delete_objects(env: Environment, log_id: str, storage: str, *, keep_f
 
 
 async def _drop_files(env: Environment, log_id: str, storage: str) -> int:
-    """Files fence by what their writers have mapped, not by their names: nothing has to stay."""
+    """Delete all local files of a log.
+
+    None has to stay, because writers are fenced through their memory mappings and not through file
+    names.
+    """
     store = file_store(env, storage)
     held = await store.held(log_id) if store is not None else ()
     for segment_id, token in held:
@@ -205,7 +223,7 @@ async def _is_due(env: Environment, grave: Grave) -> bool:
 
 
 async def _remove_tombstone(env: Environment, name: str) -> None:
-    """Remove the record itself, under a condition, where the store can; elsewhere it stays."""
+    """Remove the tombstone's record, if the store supports conditional deletes."""
     seen = await env.catalog.load(name)
     manifest = seen.manifest
     if manifest is None or not manifest.is_tombstone or manifest.graves or seen.version is None:

@@ -1,4 +1,4 @@
-"""What ``log.describe()`` tells."""
+"""Builds the result of ``log.describe()``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One entry, as the user gives it to append and as a reader gives it back."""
+"""The entry type, which users append and readers return."""
 
 from __future__ import annotations
 
@@ -83,7 +83,8 @@ def as_headers(headers: HeaderInput | None) -> Headers:
 
 
 def _checked_pair(pair: tuple[Text, Text]) -> tuple[Text, Text]:
-    if isinstance(pair, str | bytes):  # two characters would pass for name and value
+    # A string of two characters would unpack as a name and a value.
+    if isinstance(pair, str | bytes):
         raise TypeError(f"{pair!r} is no pair")
     return pair
 

@@ -1,6 +1,6 @@
-"""What the drivers of one client share: ports, runtime, observer, and who to wake.
+"""The state that the drivers of one client share: ports, runtime, observer and notifications.
 
-``app/client.py`` builds it; nothing here picks an adapter.
+``app/client.py`` builds it. Nothing here picks an adapter.
 """
 
 from __future__ import annotations
@@ -34,16 +34,19 @@ class Places(Protocol):
 
     @property
     def default_kind(self) -> Kind:
-        """Kind of new logs, following the store's URL."""
+        """The kind of new logs, which depends on the store's URL."""
 
     def check_kind(self, kind: Kind, storage: str) -> None:
         """Raises: InvalidRequest: segments of ``kind`` cannot be kept for ``storage`` here."""
 
     def next_kind(self, kind: Kind, storage: str) -> Kind:
-        """Kind of the next segment of a log of mode ``kind``: the store may have moved to another disk."""
+        """Return the kind of the next segment of a log in mode ``kind``.
+
+        It can differ from the mode if the store has moved to another disk.
+        """
 
     async def admit(self, storage: str) -> str:
-        """Check another storage for a log (reachable, fences); return its URL without secrets."""
+        """Check that a new storage is reachable and can fence. Return its URL without secrets."""
 
 
 class Hub:
@@ -56,13 +59,13 @@ class Hub:
         self.readers: dict[str, int] = {}  # the number of open readers, by log id
 
     def moved(self, log_id: str) -> None:
-        """The manifest of the log changed."""
+        """Signal that the log's manifest has changed."""
         event = self._events.pop(log_id, None)
         if event is not None:
             event.set()
 
     def changed(self, log_id: str) -> asyncio.Event:
-        """Set at the next ``moved``; one event serves all who wait."""
+        """Return the event that the next ``moved`` sets. All waiters share it."""
         return self._events.setdefault(log_id, asyncio.Event())
 
     def count_reader(self, log_id: str, change: int) -> None:
@@ -72,7 +75,7 @@ class Hub:
             self.readers[log_id] = count
 
     def work(self, name: str) -> None:
-        """The log ``name`` has something for the background worker."""
+        """Tell the background worker that the log ``name`` needs work."""
         self.dirty.add(name)
         self.has_work.set()
 
@@ -98,19 +101,19 @@ class Environment:
         self.senders = Senders(self.runtime)
 
     def history(self, manifest: Manifest) -> History:
-        """Pages and registers of a log; they lie in its first storage."""
+        """Return access to a log's pages and registers, which are in its first storage."""
         return History(self.places.objects(manifest.storages[0]), self.runtime)
 
     def store_of(self, manifest: Manifest, segment: Segment) -> SegmentStore:
-        """Where the blocks of a segment are."""
+        """Return the store that holds a segment's blocks."""
         return self.places.segments(segment.kind, manifest.storages[segment.storage])
 
     def objects_of(self, manifest: Manifest, segment: Segment) -> ObjectStore:
-        """Where the sealed object of a segment is, or goes."""
+        """Return the store that holds, or will hold, a segment's sealed object."""
         return self.places.objects(manifest.storages[segment.storage])
 
     def source(self, manifest: Manifest, segment: Segment) -> BlockSource:
-        """Reader of one segment, in whatever state the manifest shows it."""
+        """Return a reader for one segment, according to its state in the manifest."""
         ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
         if segment.sealed is not None:
             return SealedSource(self.objects_of(manifest, segment), self.runtime, ref)

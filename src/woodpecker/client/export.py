@@ -34,13 +34,13 @@ from woodpecker.storage.base import ObjectStore
 
 WRITE_BYTES = 4 << 20
 MOVED_TRIES = 8
-NAMED_BYTES = 2 + (1 << 16)  # the name of an object lies within this much of its frame
+NAMED_BYTES = 2 + (1 << 16)  # an object's name is within this many bytes of its frame's start
 OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
 T = TypeVar("T")
 
 Progress = Callable[[int, int], None]
-"""(entries done, entries in all); called now and then."""
+"""A callback that periodically receives the number of entries done and the total."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +84,7 @@ async def export_log(
     Raises:
         NotFound: no such log. Corrupt: it is damaged. InvalidRequest: the path cannot be written.
         Unavailable: a store does not answer, or the log was trimmed faster than it could be read.
-    Cancellation: nothing is left behind but, after a kill, ``<path>.part``.
+    Cancellation: nothing is left behind. Only a killed process leaves ``<path>.part``.
     """
     target = Path(path)
     export = _Export(env, name, log_id, progress)
@@ -95,7 +95,7 @@ async def export_log(
 
 
 def exported_log(path: Path) -> str | None:
-    """Name of the log that a file holds; None: it is no export. Raises: OSError."""
+    """Return the name of the log in an export file, or None for other files. Raises: OSError."""
     with path.open("rb") as file:
         if file.read(len(form.MAGIC)) != form.MAGIC:
             return None
@@ -109,9 +109,10 @@ def exported_log(path: Path) -> str | None:
 
 
 def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str, str]]:
-    """The first readable seq of an export, and by name the digests of the objects that it contains.
+    """Return the first readable seq of an export, and the digest of each object in it by name.
 
-    Only the ``wanted`` objects are read. The digest of any other is empty. Raises: OSError, Corrupt.
+    Only the ``wanted`` objects are read. The digest of any other is empty. Raises: OSError,
+    Corrupt.
     """
     earliest, where = 0, str(path)
     digests: dict[str, str] = {}
@@ -136,7 +137,7 @@ def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str,
 
 
 class _Output:
-    """The file being written: buffered, summed, in a thread; renamed at the end."""
+    """Buffers and checksums the output, writes it in a thread, and renames the file at the end."""
 
     def __init__(self, target: Path) -> None:
         self._target = target
@@ -238,7 +239,7 @@ class _Export:
         return manifest, anchor
 
     async def _find_beginning(self, manifest: Manifest) -> tuple[Manifest, Anchor]:
-        """The first segment that is kept and reaches above the trim point, and the register there."""
+        """Find the first kept segment that extends past the trim point, and the register before it."""
         first = None
         async with closing(self._env.segments(manifest)) as segments:
             async for segment in segments:
@@ -280,7 +281,7 @@ class _Export:
             raise NotFound(f"seq {self._next_seq} is in a segment that was opened meanwhile")
 
     async def _write_segment(self, output: _Output, manifest: Manifest, segment: Segment) -> None:
-        """Its blocks, then what is known of it; an interrupted one goes on where it stopped."""
+        """Write a segment's blocks and then its description. A repeated call resumes the work."""
         if self._scan is None or not self._scan.headers:
             where = f"log {self._name!r} segment {segment.id}"
             self._scan = ChainScan(manifest.log_id, segment, where)
@@ -399,7 +400,7 @@ async def _packed_object(objects: ObjectStore, prefix: str, key: str) -> Buffer 
 
 
 def _described(scan: ChainScan) -> Segment:
-    """The segment as far as it was written, without anything that only means something here."""
+    """Describe the exported part of a segment, without the fields that are specific to this store."""
     first, last = scan.headers[0], scan.headers[-1]
     return Segment(
         id=scan.segment.id,

@@ -1,8 +1,8 @@
-"""Import: a new log from an export file, with the same positions, verified before it appears.
+"""Creates a log from an export file, with the same seqs. It is verified before it appears.
 
-The file is read twice: first all of it is checked, and the digests the new chain will have are worked
-out; then sealed objects are written. Until the last CAS the name is only reserved: an import that is
-killed is cleared away like a deletion that was.
+The file is read twice. The first pass checks all of it and computes the digests of the new chain,
+and the second writes the sealed objects. Until the last CAS the name is only reserved, so an
+interrupted import is cleaned up like an interrupted deletion.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ async def import_log(
 
 
 def _fitting(env: Environment, options: Options) -> Options:
-    """The exported log's options; its mode may be impossible in this store."""
+    """Return the exported log's options, with the default mode if this store cannot use its mode."""
     try:
         env.places.check_kind(options.mode, "")
     except InvalidRequest:
@@ -110,7 +110,7 @@ class _Frames:
 
     @property
     def where(self) -> str:
-        """The place of the next frame."""
+        """The location of the next frame, for error messages."""
         return f"{self._path} byte {self.offset}"
 
     async def start(self) -> None:
@@ -123,7 +123,7 @@ class _Frames:
         self.offset = len(magic)
 
     async def next(self) -> tuple[bytes, memoryview, str]:
-        """Type, payload and place of the next frame; TAIL is the last. Raises: Corrupt."""
+        """Return the next frame's type, payload and location. TAIL is the last. Raises: Corrupt."""
         where = self.where
         front = await self._read(form.FRAME_BYTES)
         kind, size = form.parse_frame(front, where=where)
@@ -146,7 +146,8 @@ class _Frames:
 
     async def _read(self, size: int) -> bytes:
         if size <= 64 << 10:
-            return self._now(lambda: self._file.read(size))  # buffered: rarely a disk's time
+            # Small reads are buffered, so they rarely wait for the disk.
+            return self._now(lambda: self._file.read(size))
         return await self._run(lambda: self._file.read(size))
 
     async def _run(self, work: Callable[[], T]) -> T:
@@ -161,7 +162,7 @@ class _Frames:
 
 @dataclass(slots=True, kw_only=True)
 class _Planned:
-    """What the first reading found: sound, and with the digests of the new chain."""
+    """The verified result of the first pass, with the digests of the new chain."""
 
     head: Manifest
     tail: Manifest
@@ -172,7 +173,7 @@ class _Planned:
 
 
 class _Plan:
-    """First reading: everything is checked, nothing is written."""
+    """The first pass, which checks everything and writes nothing."""
 
     def __init__(self, path: Path, file: BinaryIO, log_id: str, progress: Progress | None) -> None:
         self._frames = _Frames(path, file)
@@ -322,7 +323,7 @@ def _bare(plan: _Planned, name: str, log_id: str, options: Options, now_ms: int)
 
 
 class _Writing:
-    """Second reading: the objects of the new log."""
+    """The second pass, which writes the objects of the new log."""
 
     def __init__(
         self, env: Environment, manifest: Manifest, plan: _Planned, frames: _Frames
@@ -377,7 +378,7 @@ class _Writing:
         yield b"".join([*pending, scan.tail(self._register, offsets, offset)])
 
     async def _rest(self) -> None:
-        """Objects of layers above, and cursors."""
+        """Import the objects of higher layers, and the cursors."""
         log_id, cursors = self._manifest.log_id, cursors_of(self._env)
         written = set[str]()
         wave: list[tuple[str, Buffer]] = []

@@ -1,4 +1,4 @@
-"""Blocks that were handed to a segment and are not answered yet, and what may become of them."""
+"""Tracks the blocks that were submitted to a segment and have no result yet."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from woodpecker.core.register import BlockFacts, Register, fold
 
 
 class InFlight(Struct, kw_only=True, eq=False):
-    """A block handed to its segment and not answered yet."""
+    """A block that was submitted to its segment and has no result yet."""
 
     draft: Pending
     block: PackedBlock
     sent_ms: float
     segment_seq: int  # base_seq of its segment
     facts: BlockFacts | None  # what the block changes in the register, if anything
-    is_stranded: bool = False  # its segment is being closed as a stranger would: no answer counts
+    # Its segment is being recovered as in a takeover, so its result is ignored.
+    is_stranded: bool = False
 
     def doubt(self) -> Doubt:
         """Return what ``resolve`` needs to find this block's entries later."""
@@ -44,6 +45,9 @@ class Doubt(Struct, frozen=True, kw_only=True):
 
 
 def register_at(end: End | None, before: Register, blocks: Sequence[InFlight]) -> Register:
-    """The register at E: that of all acknowledged blocks, and of those of ``blocks`` that lie up to E."""
+    """Return the register at the end E, by applying the ``blocks`` up to E to ``before``.
+
+    ``before`` is the register after all acknowledged blocks.
+    """
     last = NO_BLOCK if end is None else end.block
     return fold(before, [s.facts for s in blocks if s.facts and s.block.header.number <= last])

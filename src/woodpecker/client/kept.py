@@ -1,4 +1,4 @@
-"""Work on the kept segments of a log, beside workers that trim and seal it."""
+"""Runs work on a log's retained segments while other workers may trim and seal them."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ T = TypeVar("T")
 async def on_kept(
     env: Environment, manifest: Manifest, work: Callable[[Manifest], Awaitable[T]]
 ) -> T:
-    """The result of ``work`` on ``manifest``, or on a newer one if that was overtaken.
+    """Run ``work`` on ``manifest``, and retry with a newer manifest if data has disappeared.
 
-    ``work`` may be begun several times: what was trimmed goes with its pages and registers, and blocks go
-    when they are sealed.
+    ``work`` may start several times, because trimming deletes segments with their pages and
+    registers, and sealing deletes blocks.
+
     Raises:
-        NotFound: the log is gone. Corrupt: what the newest manifest names is not there.
-        What ``work`` raises, but for NotFound. Unavailable.
+        NotFound: the log is gone.
+        Corrupt: data that the newest manifest refers to is missing.
+        Unavailable, and any error of ``work`` except NotFound.
     """
     while True:
         try:

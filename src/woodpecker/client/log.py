@@ -99,7 +99,7 @@ class Log:
             writer = await self.open_writer()
         except LogEnded:
             return (await self._manifest()).next_seq
-        return await writer.end_log()  # closes it, whatever comes
+        return await writer.end_log()  # this closes the writer even if it fails
 
     # --- reading ---
 
@@ -215,7 +215,7 @@ class Log:
         """Named blobs of your own, such as checkpoints, that are stored and deleted with the log."""
         return self._objects
 
-    # --- care ---
+    # --- maintenance ---
 
     async def trim(
         self, before: int, *, dry_run: bool = False, hold: bool = False

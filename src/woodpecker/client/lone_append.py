@@ -1,4 +1,4 @@
-"""The straight path of a lone append. ``core/lone_append.py`` decides when it is taken."""
+"""The fast path for a lone append. ``core/lone_append.py`` decides when it is taken."""
 
 from __future__ import annotations
 

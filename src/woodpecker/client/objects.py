@@ -87,7 +87,8 @@ class LogObjects:
         await self._create(stores[storage], key, name, data, long_lived=long_lived)
         try:
             await self._manifest()
-        except NotFound:  # deleted meanwhile: whoever cleaned up may not have seen it
+        except NotFound:
+            # The log was deleted meanwhile, and its cleanup may have missed this object.
             await stores[storage].delete([key])
             raise
 

@@ -1,4 +1,4 @@
-"""Old segments move out of the manifest into pages, and pages into pages, so that it stays small."""
+"""Keeps the manifest small by moving old segments into pages, and old pages into higher pages."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from woodpecker.errors import Conflict
 
 
 async def spill(env: Environment, name: str, *, log_id: str | None = None) -> int:
-    """Write the pages that are due; returns how many.
+    """Write the pages that are due, and return their number.
 
-    A page that lost its race lies around until the sweep.
+    If another change wins the race, the unused page stays until the next sweep.
+
     Raises: NotFound, Unavailable, OutcomeUnknown.
     """
     count = 0

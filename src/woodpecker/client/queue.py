@@ -70,7 +70,7 @@ class AppendQueue:
     but an empty queue always admits one item. All methods are synchronous, so an entry gets its seq
     and its place in the log's order in one step.
 
-    Single entries without headers or timestamps use a fast path (the "quick way"). The draft being
+    Single entries without headers or timestamps use a fast path. The draft being
     filled gets a byte allowance, and while that lasts an entry costs one comparison and two list
     appends. ``settle`` accounts for these entries before anything else reads the queue's state.
     """
@@ -259,7 +259,7 @@ class AppendQueue:
         self._open_quick_way()
 
     def can_join(self, future: asyncio.Future[Result] | None, size_bytes: int) -> bool:
-        """Whether ``future`` is that of the newest item, and its draft takes so much more."""
+        """Whether ``future`` belongs to the newest item, and its draft has room for ``size_bytes``."""
         draft = self._filling
         return (
             draft is not None

@@ -1,4 +1,4 @@
-"""What ``log.read`` and ``log.read_batches`` return: async iterators over a walk through the log."""
+"""The async iterators that ``log.read`` and ``log.read_batches`` return."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ __all__ = ["BatchReader", "End", "EntryReader", "Start", "read", "read_batches",
 
 
 class HasPosition(Protocol):
-    """A cursor: the next seq to read."""
+    """Anything with a read position, such as a cursor."""
 
     @property
     def position(self) -> int:
-        """All below it are done."""
+        """The next seq to read. All earlier entries have been processed."""
 
 
 Start = int | str | datetime | HasPosition
@@ -39,14 +39,14 @@ def read_batches(
     end: End | None = None,
     follow: bool = False,
 ) -> BatchReader:
-    """Batches from ``start`` to ``end``; nothing is read before the first is asked for.
+    """Return the batches from ``start`` to ``end``. Nothing is read until iteration begins.
 
     Args:
-        start: seq | -n (n before the tail) | "earliest" | "latest" | datetime with a timezone (first
-            entry at or after it) | cursor.
-        end: exclusive: seq | datetime | "tail". Without ``follow`` never beyond the tail as it is when
-            reading begins, which is the default.
-        follow: wait for what is not written yet; ends when the log does, or at ``end``.
+        start: a seq, -n for n entries before the tail, "earliest", "latest", a cursor, or a
+            datetime with a time zone, which selects the first entry at or after it.
+        end: a seq, a datetime or "tail", exclusive. Without ``follow``, the read never goes past
+            the tail as of its start, which is also the default.
+        follow: wait for new entries, until the log is ended or ``end`` is reached.
     Raises: InvalidRequest: ``start`` or ``end`` is none of these.
     """
     return BatchReader(env, name, log_id, start=start, end=end, follow=follow)
@@ -92,7 +92,7 @@ class BatchReader(Closing):
         follow: bool,
     ) -> None:
         walk = Walk(env, name, log_id, parse_start(start), parse_end(end), follow=follow)
-        # the generator does not know this object: dropping the reader ends it at once
+        # The generator has no reference to this object, so dropping the reader ends it at once.
         self._batches = walk.batches()
         self._is_busy = False
         self._is_closed = False

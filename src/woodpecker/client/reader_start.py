@@ -1,4 +1,4 @@
-"""Where a read begins and ends, and where the tail is: positions turned into seqs."""
+"""Resolves the start and end of a read, and the log's tail, to seqs."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from woodpecker.segments.prefetch import closing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Range:
-    """What is to be read: from ``start`` to ``end_seq`` and before ``end_us``; None: no such end.
+    """The range to read, from ``start`` up to ``end_seq`` and ``end_us``. None means no limit.
 
-    ``start_us``: nothing older. That time may still come, then ``start`` is the tail.
+    Entries older than ``start_us`` are skipped. If that time is in the future, ``start`` is the
+    tail.
     """
 
     start: int
@@ -26,10 +27,12 @@ class Range:
 
 
 async def tail(env: Environment, name: str, log_id: str) -> int:
-    """The next seq to be written, as far as is visible from here: all below it can be read.
+    """Return the next seq to be written, as seen from here. All earlier entries can be read.
 
-    May lag behind appends of other processes, never behind what is promised to readers.
-    Raises: NotFound: the log is gone. Unavailable: stores were away for a minute. Corrupt.
+    The result may lag behind other processes' appends, but never behind what readers are guaranteed
+    to see.
+
+    Raises: NotFound: the log is gone. Unavailable: a store was unreachable for a minute. Corrupt.
     """
     return await _Finder(env, name, log_id).tail()
 
@@ -87,7 +90,7 @@ async def resolve_range(
 
 
 class _Finder:
-    """Looks positions up; a source that lost its blocks means: read the manifest again."""
+    """Looks up positions, and rereads the manifest when a source has lost its blocks."""
 
     def __init__(self, env: Environment, name: str, log_id: str) -> None:
         self._env = env
@@ -134,7 +137,7 @@ class _Finder:
         now = await self.manifest()
         if now.open_segment is None or now.open_segment.id != segment.id:
             visible = max(visible, now.next_seq)  # sealed meanwhile, its blocks perhaps deleted
-        # whoever trimmed had seen the trim point as readable
+        # The client that trimmed had seen that the log is readable up to the trim point.
         return max(visible, segment.base_seq, manifest.trim_point)
 
     async def _seq_at(self, timestamp_us: int) -> int:
@@ -150,7 +153,8 @@ class _Finder:
     async def _search(self, manifest: Manifest, timestamp_us: int) -> int:
         segments = self._env.segments(manifest, from_us=timestamp_us)
         async with closing(segments):
-            async for segment in segments:  # the first is the one: times never fall along the log
+            # Timestamps never decrease, so the first segment is the right one.
+            async for segment in segments:
                 source = self._env.source(manifest, segment)
                 try:
                     return await source.seq_at(timestamp_us)

@@ -1,4 +1,4 @@
-"""Waiting at the tail: for new blocks, or for a manifest that says how it goes on."""
+"""Waits at the tail for new blocks or for a change of the manifest."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ WATCH_MS = 60_000
 
 
 class TailWait:
-    """One reader's waiting; owns the tasks that watch for it."""
+    """Waits at the tail for one reader, and owns the tasks that watch for changes."""
 
     def __init__(self, env: Environment, name: str, log_id: str) -> None:
         self._env = env
@@ -31,14 +31,14 @@ class TailWait:
         self._watches: list[asyncio.Task[None]] = []
 
     def before_look(self) -> None:
-        """The manifest is about to be read: what moves from now on counts."""
+        """Start tracking changes. Call this just before reading the manifest."""
         self._hub_event = self._env.hub.changed(self._log_id)
         if not self._is_counted:
             self._is_counted = True
             self._env.hub.count_reader(self._log_id, +1)
 
     async def looked(self, version: str | None) -> None:
-        """The manifest was read at ``version``."""
+        """Record that the manifest was read at ``version``."""
         is_same = version == self._version
         self._look_ms = min(1.5 * self._look_ms, LAST_LOOK_MS) if is_same else FIRST_LOOK_MS
         self._look_at_ms = self._env.runtime.monotonic_ms() + self._look_ms
@@ -49,7 +49,7 @@ class TailWait:
     async def wait(self, source: BlockSource | None, seq: int) -> bool:
         """Wait until ``source`` may show more than ``seq``, or the manifest has to be read again.
 
-        Returns: whether it is the manifest.
+        Returns: whether the manifest must be read again.
         Raises: what the source raises.
         """
         left_ms = self._look_at_ms - self._env.runtime.monotonic_ms()

@@ -1,8 +1,9 @@
-"""Mending a damaged or missing sealed object, without ever losing what is still there.
+"""Repairs a damaged or missing sealed object without losing what is left of it.
 
-The object is rewritten with the very bytes the manifest names, from its own blocks if only index,
-register, footer or padding are damaged, else from the blocks of the open part if they were not
-deleted yet. An object is replaced by a whole sound one, or left as it is.
+The object is rewritten with exactly the bytes that the manifest describes. If only its index,
+register, footer or padding is damaged, its own blocks are used. Otherwise the segment's original
+blocks are used, unless they have been deleted. The object is either replaced by a complete, valid
+one or left unchanged.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ async def repair_segment(
     """Rewrite the sealed object of ``segment``.
 
     Raises:
-        Corrupt: it cannot be mended; says which entries are lost. The object is left as it is.
+        Corrupt: it cannot be repaired, and is left as it is. The message names the lost entries.
         NotFound: the manifest does not name it any more. Unavailable, OutcomeUnknown.
     """
     assert segment.sealed is not None and segment.end is not None
@@ -61,7 +62,10 @@ async def _rewrite(
     objects: ObjectStore,
     source: Callable[[], Blocks],
 ) -> None:
-    """First a dry pass, so that a good object is never replaced by less. Raises: Corrupt, NotFound."""
+    """Rewrite the object after a dry run, so that it is never replaced by a worse one.
+
+    Raises: Corrupt, NotFound.
+    """
     sealed = segment.sealed
     assert sealed is not None
     before = await register_before(env, manifest, segment)
@@ -100,4 +104,4 @@ class _Salvage:
             offset += padded(size) if self._padding else size
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there is nothing to release."""

@@ -1,4 +1,4 @@
-"""Trimming: by a person, or by age and size; then dropping what is wholly trimmed."""
+"""Trims a log on request or by age and size, and drops the segments that are fully trimmed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.prefetch import closing
 
 HOLD_TRIES = 3
-DROP_SEGMENTS = 256  # forgotten by one change of the manifest
+DROP_SEGMENTS = 256  # the most that one change of the manifest removes
 
 Ignoring = Callable[[str], bool] | None
 
@@ -65,12 +65,15 @@ async def trim(
     """Drop all entries below seq ``before``.
 
     Args:
-        hold: go no further than the lowest cursor; without it cursors are passed.
-        dry_run: change nothing, tell what would go.
-        ignoring: with ``hold``, says by its name whether a cursor may be passed anyway.
+        hold: stop at the lowest cursor. Without it, cursors are ignored.
+        dry_run: report what would be removed, and change nothing.
+        ignoring: with ``hold``, decides from a cursor's name whether to ignore it anyway.
     Raises:
-        InvalidRequest: no seq. OutOfRange(tail=): beyond what is readable. NotFound: no such log.
-        Conflict: with ``hold``, retention was at work all the time; try again. Unavailable, ...
+        InvalidRequest: ``before`` is not a seq.
+        OutOfRange(tail=): ``before`` is beyond the tail.
+        NotFound: there is no such log.
+        Conflict: with ``hold``, every attempt collided with retention. Try again.
+        Unavailable, and other errors of the store.
     """
     if isinstance(before, bool) or not isinstance(before, int) or before < 0:
         raise InvalidRequest(f"trim(before=) must be a seq of 0 or more, not {before!r}")
@@ -97,9 +100,9 @@ async def trim(
 
 
 async def apply_retention(env: Environment, manifest: Manifest, *, store_ms: int | None) -> int:
-    """Trim by the log's options; returns the trim point. ``store_ms``: the store's clock now.
+    """Trim by the log's options, and return the trim point. ``store_ms`` is the store's time.
 
-    Raises: NotFound, Conflict (another run): again later. Unavailable, OutcomeUnknown.
+    Raises: NotFound, Conflict (a concurrent run): retry later. Unavailable, OutcomeUnknown.
     """
     options, own_ms = manifest.options, env.runtime.now_us() // 1000
     target = None
@@ -121,9 +124,10 @@ async def apply_retention(env: Environment, manifest: Manifest, *, store_ms: int
 
 
 async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None) -> int:
-    """Forget segments that are wholly trimmed, then delete what they were; returns how many.
+    """Remove fully trimmed segments from the manifest, delete their data, and return their number.
 
-    Killed in between, the sweep deletes what is left over.
+    If the process is killed between the two steps, the sweep deletes what is left.
+
     Raises: NotFound: the log is gone. Corrupt, Unavailable, OutcomeUnknown.
     """
     count = 0
@@ -141,7 +145,7 @@ async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None
 async def delete_segments(
     env: Environment, manifest: Manifest, segments: Sequence[Segment]
 ) -> None:
-    """Delete sealed objects and blocks of segments that the manifest has forgotten."""
+    """Delete the sealed objects and blocks of segments that were removed from the manifest."""
     by_storage: dict[int, list[str]] = {}
     for segment in segments:
         if segment.sealed is not None:
@@ -155,7 +159,7 @@ async def delete_segments(
 
 
 async def _offer_file(env: Environment, manifest: Manifest, segment: Segment, key: str) -> None:
-    """In a directory, the log's next segment may overwrite the sealed object."""
+    """If the sealed object is a local file, offer it for reuse by the log's next segment."""
     path = env.objects_of(manifest, segment).local_path(key)
     if path is not None and (store := file_store(env, manifest.storages[segment.storage])):
         await store.reclaim(SegmentRef(log_id=manifest.log_id, segment=segment), path)
@@ -169,11 +173,11 @@ async def _drop_blocks(env: Environment, manifest: Manifest, segment: Segment) -
     except Unavailable:
         if not store.finds_leftovers:
             raise
-        # the file is on another host, or the nodes are away
+        # The file is on another host, or the nodes are unreachable.
 
 
 async def _doomed(env: Environment, manifest: Manifest) -> tuple[list[Segment], Anchor | None]:
-    """Segments to drop, and what the manifest then begins with; None: there is nothing to drop."""
+    """Return the segments to drop and the new anchor, which is None if there are none."""
     doomed = [segment async for segment in _trimmed(env, manifest)]
     return doomed, await _anchor_after(env, manifest, doomed[-1]) if doomed else None
 
@@ -207,7 +211,7 @@ async def _trimmed(env: Environment, manifest: Manifest) -> AsyncIterator[Segmen
 
 
 async def _target(env: Environment, manifest: Manifest, now_us: int | None) -> int | None:
-    """The end of the last closed segment that age or size lets go, or None."""
+    """Return the end of the last closed segment that has expired by age or size, or None."""
     kept_bytes = await env.history(manifest).kept_bytes(manifest)
     target = None
     async with closing(env.segments(manifest, from_seq=manifest.trim_point)) as segments:
@@ -230,14 +234,17 @@ async def _target(env: Environment, manifest: Manifest, now_us: int | None) -> i
 async def _trim_held(
     env: Environment, manifest: Manifest, before: int, visible: int, ignoring: Ignoring = None
 ) -> Manifest:
-    """Publish the intention, read the cursors, trim to the lower. Raises: Conflict."""
+    """Publish the pending trim, read the cursors, and trim no further than they allow.
+
+    Raises: Conflict.
+    """
     for attempt in range(1, HOLD_TRIES + 1):
         token = env.runtime.token()
         pending = await env.catalog.change(
             manifest.name, SetTrimPending(log_id=manifest.log_id, before=before, token=token)
         )
         if pending.trim_token != token:
-            return pending  # trimmed so far already
+            return pending  # the log is already trimmed that far
         target, _ = await _held(env, manifest, before, ignoring)
         try:
             return await _change(env, manifest, target, visible, token=token)
@@ -248,7 +255,7 @@ async def _trim_held(
 
 
 async def _withdraw(env: Environment, manifest: Manifest) -> None:
-    """Take an intention back that nobody follows (its worker died, or the options changed)."""
+    """Cancel a pending trim that was abandoned because its worker died or the options changed."""
     command = TrimLog(
         log_id=manifest.log_id, before=0, visible=manifest.next_seq, token=manifest.trim_token
     )
@@ -258,7 +265,7 @@ async def _withdraw(env: Environment, manifest: Manifest) -> None:
 async def _held(
     env: Environment, manifest: Manifest, before: int, ignoring: Ignoring
 ) -> tuple[int, str | None]:
-    """How far the cursors let a trim go, and which one holds it."""
+    """Return how far the cursors allow a trim to go, and the cursor that limits it."""
     lowest, holder = before, None
     async for stored in cursors_of(env).all(manifest.log_id):
         assert stored.cursor is not None

@@ -9,7 +9,7 @@ from woodpecker.client.queue import AppendQueue
 
 
 class _Ticket:
-    """One who waits; once let in, its bytes are held until it runs and puts its entry in."""
+    """A waiting append. Once it is admitted, its bytes stay reserved until its task resumes."""
 
     __slots__ = ("cost_bytes", "is_holding", "turn")
 
@@ -20,16 +20,16 @@ class _Ticket:
 
 
 class RoomLine:
-    """The line before a full queue: nobody overtakes those who wait."""
+    """A FIFO queue of the appends that wait for space. A new append cannot overtake them."""
 
     def __init__(self, queue: AppendQueue) -> None:
         self._queue = queue
         self._line: deque[_Ticket] = deque()
-        self._entering = 0  # let in, but not running yet
+        self._entering = 0  # admitted appends whose tasks have not resumed yet
 
     @property
     def is_crowded(self) -> bool:
-        """Whether somebody waits or has been let in and not run yet."""
+        """Whether any append is waiting, or was admitted and has not resumed yet."""
         return bool(self._line or self._entering)
 
     def is_open(self, cost_bytes: int) -> bool:
@@ -37,7 +37,7 @@ class RoomLine:
         return not self.is_crowded and self._queue.has_room(cost_bytes)
 
     async def enter(self, cost_bytes: int) -> None:
-        """Wait for room; the caller puts its entry in before it awaits anything else."""
+        """Wait for space. The caller must queue its entry before it awaits anything else."""
         ticket = _Ticket(cost_bytes)
         self._line.append(ticket)
         self._queue.close_fast_path()
@@ -52,7 +52,8 @@ class RoomLine:
             self.let_in()
             raise
         self._enter(ticket)
-        # the caller may yet be refused (disk, timestamp ...), or want no more than to know
+        # The space may stay unused: the entry can still be refused, for example for a full disk or
+        # a bad timestamp, or the caller may only have waited in ``ready``.
         asyncio.get_running_loop().call_soon(self.let_in)
 
     def _enter(self, ticket: _Ticket) -> None:
@@ -63,7 +64,7 @@ class RoomLine:
         self._queue.has_waiters = self.is_crowded
 
     def let_in(self) -> None:
-        """Let in as many as there is room for."""
+        """Admit waiting appends in order, for as long as they fit."""
         while self._line and self._queue.has_room(self._line[0].cost_bytes):
             ticket = self._line.popleft()
             if not ticket.turn.done():
@@ -73,7 +74,7 @@ class RoomLine:
                 ticket.turn.set_result(None)
 
     def open_up(self) -> None:
-        """The writer takes nothing more: let everybody go, to be refused."""
+        """Wake all waiters, so that they find out that the writer no longer accepts entries."""
         while self._line:
             ticket = self._line.popleft()
             if not ticket.turn.done():

@@ -1,7 +1,8 @@
-"""``woodpecker log recover NAME --accept-loss``: a person gives up what an OPEN segment cannot show.
+"""Implements ``woodpecker log recover NAME --accept-loss``, which gives up unreadable entries.
 
-For a log whose last segment can neither be fenced nor recovered: its file or host is gone, or it is
-damaged below its end. Everything up to the damage is kept; what may be lost is recorded in the manifest.
+An operator uses it when a log's OPEN segment can be neither fenced nor recovered, because its file
+or host is gone or it is damaged before its end. Everything before the damage is kept, and the
+possible loss is recorded in the manifest.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ async def recover_log(
 async def _recover(
     env: Environment, manifest: Manifest, segment: Segment, token: str, *, accept_loss: bool
 ) -> tuple[Recovered, str | None]:
-    """What the segment holds, and why that may not be all."""
+    """Return what was recovered from the segment, and the reason if that may be incomplete."""
     store = env.store_of(manifest, segment)
     ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
     try:

@@ -1,4 +1,4 @@
-"""Reading a sealed object as a whole: every byte of it is looked at, and compared with the manifest.
+"""Reads a whole sealed object, checks every byte, and compares it with the manifest.
 
 Used where a sealed object is about to become the only copy (read-back, adoption) and by ``verify``.
 Readers use ``segments/sealed.py``.
@@ -52,7 +52,7 @@ class SealedTail:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SealedCheck:
-    """A sealed object that was read completely and found sound."""
+    """A sealed object that was read completely and found valid."""
 
     sealed: Sealed
     register: Register
@@ -97,10 +97,12 @@ async def check_sealed(
     pace: Pace | None = None,
     ahead: ReadAhead | None = None,
 ) -> SealedCheck:
-    """Read the object at ``key`` completely; see that it is exactly the closed ``segment``.
+    """Read the whole object at ``key``, and check that it is exactly the closed ``segment``.
 
-    Blocks, chain, index, register, footer, padding. ``on_block`` sees each block, in order; ``pace``: of the work.
-    With ``ahead``, several ranges of a bucket's object are read at once.
+    The check covers the blocks, chain, index, register, footer and padding.
+    ``on_block`` receives each block in order, and ``pace`` throttles the work. With ``ahead``,
+    several ranges of a bucket's object are read at once.
+
     Raises:
         NotFound: no such object. Corrupt(where=object and byte). Unavailable, InvalidRequest.
     """
@@ -162,7 +164,7 @@ async def _one_by_one(loads: Iterator[PrefetchLoad[_Range]]) -> AsyncIterator[_R
 def _check_range(
     tail: SealedTail, first: int, offset: int, view: memoryview, where: str
 ) -> Iterator[Block]:
-    """Blocks of one range, verified, each after the padding before it. Raises: Corrupt."""
+    """Verify and yield the blocks of one range, and check the padding. Raises: Corrupt."""
     index, at, position = tail.index, offset, first
     while position < len(index) and index.offsets[position] < offset + len(view):
         start, size = index.offsets[position], index.sizes[position]
@@ -177,7 +179,7 @@ def _check_range(
 
 
 def check_zero(view: memoryview, offset: int, where: str) -> None:
-    """Padding must be zero. Raises: Corrupt, with the byte's place."""
+    """Check that padding is all zeros. Raises: Corrupt, with the offset of the wrong byte."""
     data = bytes(view)
     if data != bytes(len(data)):
         at = offset + len(data) - len(data.lstrip(b"\0"))
@@ -203,7 +205,7 @@ def _check_footer(footer: Footer, scan: ChainScan, where: str) -> None:
 
 
 async def is_sound(objects: ObjectStore, key: str, log_id: str, segment: Segment) -> bool:
-    """Whether a sound sealed object of exactly this segment lies at ``key``. Raises: Unavailable."""
+    """Whether ``key`` holds a valid sealed object of exactly this segment. Raises: Unavailable."""
     try:
         await check_sealed(objects, key, log_id, segment)
     except (NotFound, Corrupt):

@@ -1,12 +1,14 @@
-"""Sealing: a CLOSED segment is rewritten once as one immutable object.
+"""Seals a CLOSED segment by rewriting it once as one immutable object.
 
-Segments are sealed in order. Any number of workers may seal the same segment, each may be killed at
-any point: what they write at the key is the same, byte for byte.
+Segments are sealed in order. Any number of workers may seal the same segment, and each may be
+killed at any point, because they all write identical bytes to the key.
 
-[L11] The manifest names an object only after all of it was read back, and blocks are deleted only after a
-manifest read shows the segment SEALED or trimmed. (The end of a grace period proves no second copy.)
+[L11] The manifest refers to an object only after all of it was read back. Blocks are deleted only
+after a read of the manifest shows that the segment is SEALED or trimmed. Waiting for a grace period
+would not prove that a second copy exists.
 
-[L12] The key of a sealed object contains its end, so one that was uploaded for another end is never adopted.
+[L12] The key of a sealed object contains the segment's end, so an object that was uploaded for
+another end is never adopted.
 """
 
 from __future__ import annotations
@@ -56,16 +58,17 @@ async def seal_log(
     leave_ms: int = 0,
     once: bool = False,
 ) -> int:
-    """Seal all CLOSED segments of a log, oldest first; returns how many this call sealed.
+    """Seal all CLOSED segments of a log, oldest first, and return how many this call sealed.
+
+    Cancelling the call loses nothing, and the next call resumes the work.
 
     Args:
-        settle_ms: leave those closed less than this ago to the process that closed them; by a clock
-            that is further away from ours than that, it says nothing.
-        leave_ms: likewise, leave them to the nodes that hold them, where there are any to be asked.
-            Unless it is 0, segments that will probably be trimmed soon are left unsealed too.
-        once: only those that one change of the manifest seals.
-    Raises: NotFound: the log is gone. Unavailable, OutcomeUnknown: again later. Corrupt: damage.
-    Cancellation: nothing is lost; the next call goes on.
+        settle_ms: leave segments that were closed within this time to the process that closed them.
+            This has no effect if its clock differs from ours by more than that.
+        leave_ms: likewise, leave them to the nodes that hold them, if any can be asked. Unless it
+            is 0, segments that will probably be trimmed soon are left unsealed too.
+        once: stop after one change of the manifest.
+    Raises: NotFound: the log is gone. Unavailable, OutcomeUnknown: retry later. Corrupt: damage.
     """
     count = 0
     while True:
@@ -86,7 +89,7 @@ async def seal_log(
                 await seal_segments(env, manifest, together)
         except (NotFound, Conflict) as error:
             if _needs(await env.catalog.read(name, log_id=log_id)) != _needs(manifest):
-                continue  # somebody else sealed it, or trimmed it or what is before it, meanwhile
+                continue  # another worker has sealed it, or trimmed it or an earlier segment
             where = f"log {name!r} segment {segment.id}"
             raise Corrupt(
                 f"{where} cannot be sealed, data that the manifest refers to is missing: {error}",
@@ -100,7 +103,7 @@ async def seal_log(
 def _small_ones(
     env: Environment, manifest: Manifest, first: Segment, age_ms: int
 ) -> tuple[Segment, ...]:
-    """``first`` and those behind it that are sealed by the same change of the manifest."""
+    """Return ``first`` and the following segments that one change of the manifest can seal."""
     found, size_bytes = [first], first.bytes
     for segment in manifest.segments:
         if segment.id <= first.id:
@@ -114,13 +117,13 @@ def _small_ones(
 
 
 def _needs(manifest: Manifest) -> tuple[object, ...]:
-    """What sealing the next segment reads: itself, and where the register before it is found."""
+    """Return what the next seal depends on: the segment, and the sources of the register before it."""
     first_unsealed = first_to_seal(manifest)
     return first_unsealed, manifest.anchor, manifest.pages, manifest.register_key
 
 
 def first_to_seal(manifest: Manifest) -> Segment | None:
-    """The oldest CLOSED segment, unless all of it is trimmed: then it will be dropped as it is."""
+    """Return the oldest CLOSED segment, unless it is fully trimmed and will be dropped unsealed."""
     for segment in manifest.segments:
         if segment.end is not None and segment.sealed is None:
             return segment if segment.end.seq > manifest.trim_point else None
@@ -132,13 +135,16 @@ def _is_younger(env: Environment, segment: Segment, age_ms: int) -> bool:
 
 
 async def hand_over(env: Environment, manifest: Manifest, segment: Segment) -> bool:
-    """Ask those that hold a CLOSED segment to seal it; False: there is nobody but the caller."""
+    """Ask the nodes that hold a CLOSED segment to seal it.
+
+    False means that the caller must do it.
+    """
     ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
     return await env.store_of(manifest, segment).hand_over(ref)
 
 
 async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence[Segment]) -> None:
-    """Seal CLOSED segments that follow one another and the SEALED ones, and drop their blocks.
+    """Seal consecutive CLOSED segments that follow the SEALED ones, and drop their blocks.
 
     Raises: Conflict, NotFound: read the manifest again. Others as ``seal_log``.
     """
@@ -185,12 +191,12 @@ def _tell(
 async def write_sealed(
     env: Environment, manifest: Manifest, segment: Segment, *, is_hurried: bool = True
 ) -> SealedCheck:
-    """Make sure that the sealed object lies at its key; returns what was read back.
+    """Make sure that the sealed object exists, and return the result of reading it back.
 
-    The key may be taken: by an earlier try, or by another worker. It is adopted if it is sound.
+    If an earlier attempt or another worker has written a valid object, that one is adopted.
 
     Args:
-        is_hurried: somebody waits for it; else it rests in between.
+        is_hurried: work at full speed, because something waits for it. Otherwise take pauses.
     """
     pace, ahead = Pace(env.runtime, is_hurried=is_hurried), ReadAhead(env.runtime)
     key = sealed_key(manifest, segment)
@@ -204,7 +210,7 @@ async def write_sealed(
         try:
             return _trusted(manifest, await check(), before)
         except Corrupt:
-            pass  # incomplete or damaged, and the blocks are still there: written anew below
+            pass  # it is incomplete or damaged, so rewrite it from the blocks, which still exist
     if not await _seal_in_place(env, manifest, segment, objects, before, pace):
         await _write(env, manifest, segment, before, ahead)
     return _trusted(manifest, await check(), before)
@@ -217,10 +223,11 @@ def sealed_key(manifest: Manifest, segment: Segment) -> str:
 
 
 async def written_ahead(env: Environment, manifest: Manifest, segment: Segment) -> Segment | None:
-    """A CLOSED segment as it will be once SEALED, if its object is there already; None: it is not.
+    """Return a CLOSED segment as if it were SEALED if its object already exists, or else None.
 
-    A take-over has it written where too few nodes can hold the blocks : it may be
-    all there is before anybody has sealed the segment.
+    A takeover has the object written when too few nodes can hold the blocks. It may then be the
+    only copy, even before the segment is marked as sealed.
+
     Raises: Unavailable.
     """
     key = sealed_key(manifest, segment)
@@ -232,7 +239,7 @@ async def written_ahead(env: Environment, manifest: Manifest, segment: Segment) 
 
 
 def _trusted(manifest: Manifest, check: SealedCheck, before: Register) -> SealedCheck:
-    """The register must be the fold of the blocks and, at the end of the log, the checkpoint."""
+    """Check the register against the blocks and, for the last closed segment, the checkpoint."""
     segment = check.scan.segment
     expected = check.scan.register(before)
     if segment == last_closed(manifest) and manifest.register_key is None:
@@ -276,7 +283,8 @@ async def _write(
         if isinstance(source, ReadsAhead):
             source.ahead = ahead
         parts = Parts(source, manifest, segment, padding=is_padded(segment, objects, key))
-        # Only the first try is wide, because this link may be slower than the writer's.
+        # Only the first try uploads extra parts in parallel, because this link may be slower than
+        # the writer's.
         at_once_bytes, extra_bytes = usual_bytes + extra_bytes, 0
         async with closing(parts.joined(before)) as stream:
             await objects.write_stream(key, WideStream(stream, at_once_bytes, is_long_lived))
@@ -299,7 +307,7 @@ class Blocks(Protocol):
 
 
 class Parts:
-    """The bytes of a sealed object, block by block from where its blocks are now. Used once."""
+    """Streams the bytes of a sealed object from the segment's blocks. It can be used only once."""
 
     def __init__(
         self, source: Blocks, manifest: Manifest, segment: Segment, *, padding: bool
@@ -311,7 +319,7 @@ class Parts:
         self._padding = padding
 
     async def joined(self, before: Register) -> AsyncIterator[Buffer]:
-        """Parts of a useful size; small blocks are joined."""
+        """Yield the object in parts, joining small blocks."""
         pending: list[Buffer] = []
         size = 0
         async with closing(self._blocks_and_tail(before)) as parts:

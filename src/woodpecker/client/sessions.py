@@ -29,19 +29,19 @@ Result = int | range
 
 
 class Sessions:
-    """Judges batches against all that was admitted; folds what was acknowledged."""
+    """Checks new batches against all admitted ones, and folds acknowledged ones into the register."""
 
     def __init__(self, register: Register, limit: int) -> None:
         self.limit = limit
         self._settled = register
-        # admitted, durable or not; whoever was idle longest comes first
+        # This includes batches that are not durable yet. The producer idle longest comes first.
         self._admitted = dict(sorted(register.producers, key=lambda item: item[1].timestamp_us))
         self._pending: dict[tuple[str, int], asyncio.Future[Result]] = {}
 
     def repeat_of(self, mark: BatchMark) -> asyncio.Future[Result] | range | None:
-        """The first one's result, perhaps yet to come, if the batch is a repeat; None: write it.
+        """Return the original result or its future if the batch is a repeat, or None if it is new.
 
-        Raises: Conflict: a gap, an older epoch, an unknown producer, or a repeat too old to know.
+        Raises: Conflict: a gap, an older epoch, an unknown producer, or a repeat that is too old.
         """
         known = self._admitted.get(mark.producer)
         verdict = admit(
@@ -62,8 +62,11 @@ class Sessions:
     def accept(
         self, mark: BatchMark, seq: int, future: asyncio.Future[Result]
     ) -> asyncio.Future[Result]:
-        """The batch got its seqs, from ``seq`` on; ``future`` is its result. Returns: the caller's future."""
-        known = self._admitted.pop(mark.producer)  # to be put back as the last one used
+        """Record a batch with its first ``seq`` and its ``future``.
+
+        Return a future for the caller.
+        """
+        known = self._admitted.pop(mark.producer)  # reinserted below as the most recent
         result = BatchResult(sequence=mark.sequence, seq=seq, count=mark.count)
         self._admitted[mark.producer] = replace(
             known,
@@ -71,19 +74,20 @@ class Sessions:
             results=(*known.results, result)[-KEPT_RESULTS:],
         )
         self._pending[mark.producer, mark.sequence] = future
-        return share_of(future)  # who gives up waiting must not take it from a repeat
+        return share_of(future)  # a caller that cancels must not cancel a repeat's result
 
     def acknowledged(self, marks: Iterable[BatchMark], facts: BlockFacts) -> None:
-        """A block is durable and its futures are resolved: its batches are final."""
+        """Mark a block's batches as final, once it is durable and its futures are resolved."""
         for mark in marks:
             key = (mark.producer, mark.sequence)
             first = self._pending.get(key)
-            if first is not None and first.done():  # else a batch of a later session of that name
+            # If it is pending, it belongs to a later session with the same producer id.
+            if first is not None and first.done():
                 del self._pending[key]
         self._settled = fold(self._settled, [facts])
 
     def rewind(self, in_flight: Iterable[BlockFacts]) -> None:
-        """What waited was refused: only what is settled or in flight was admitted."""
+        """Forget the queued batches after a refusal, and keep those that are settled or in flight."""
         admitted = dict(fold(self._settled, in_flight).producers)
         order = [*(known for known in self._admitted if known in admitted), *admitted]
         self._admitted = {producer: admitted[producer] for producer in order}
@@ -96,7 +100,7 @@ class Sessions:
     # --- granting ---
 
     def grant(self, producer: str) -> tuple[list[Control], int]:
-        """Controls to write, perhaps drops and then the grant, and the epoch that it grants."""
+        """Return the control records to write (any evictions, then the grant) and the new epoch."""
         if (
             not isinstance(producer, str)
             or not 1 <= len(producer.encode()) <= MAX_PRODUCER_ID_BYTES
@@ -114,7 +118,7 @@ class Sessions:
         return controls, known.epoch + 1
 
     def sent(self, control: Control) -> None:
-        """A control has its place in the log's order: what comes after it is judged by it."""
+        """Apply a control record that was just queued, so that later batches are checked against it."""
         match control:
             case GrantProducer(id=producer, epoch=epoch):
                 known = self._admitted.pop(producer, ProducerState(epoch=epoch))
@@ -125,7 +129,10 @@ class Sessions:
                 pass
 
     def next_sequence_of(self, producer: str) -> int:
-        """The sequence after the newest batch admitted. Raises: Conflict: forgotten."""
+        """Return the sequence after the newest admitted batch.
+
+        Raises: Conflict: the producer was evicted.
+        """
         known = self._admitted.get(producer)
         if known is None:
             raise Conflict(f"producer {producer!r} was forgotten: open it again")

@@ -47,7 +47,7 @@ class LogSpace:
         """Trim up to ``before`` or the lowest cursor, and return the trim point.
 
         Args:
-            ignoring: says by its name whether a cursor may be passed.
+            ignoring: decides from a cursor's name whether to ignore it.
 
         Raises: as ``Log.trim``.
         """

@@ -1,6 +1,6 @@
-"""Taking a log over: raise the epoch, fence the OPEN segment, fix its end.
+"""Takes a log over: raises the epoch, fences the OPEN segment and determines its end.
 
-Every step may crash and be run again by anybody; only the closing CAS fixes E.
+Any client may repeat any step after a crash. Only the closing CAS makes the end E final.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ async def take_over(
     """Become the one writer of log ``name``.
 
     Raises:
-        NotFound, LogEnded: no such log (any more); ended. Fenced: another opener was faster.
-        Conflict: the claim is too small. Unavailable: a store does not answer, or the OPEN segment can only
+        NotFound: no such log. LogEnded: it has ended. Fenced: another opener was faster.
+        Conflict: the claim is too small. Unavailable: a store does not answer, or the OPEN segment
+            can only
         be fenced elsewhere. Corrupt: the OPEN segment is damaged below its end.
     Cancellation: the epoch may have been raised; the old writer may be fenced already.
     """
@@ -85,7 +86,7 @@ async def raise_epoch(
 async def close_open_segment(
     env: Environment, name: str, manifest: Manifest, owner: Ownership
 ) -> tuple[Manifest, Register]:
-    """Steps 2 to 4: fence, recover the end, make it safe, fold, close by one CAS."""
+    """Steps 2 to 4: fence the segment, find and secure its end, fold it, and close it in one CAS."""
     manifest, register, found = await _recover(env, name, manifest, owner)
     if found is None:
         return manifest, register
@@ -102,7 +103,7 @@ async def close_open_segment(
 async def _recover(
     env: Environment, name: str, manifest: Manifest, owner: Ownership
 ) -> tuple[Manifest, Register, Recovered | None]:
-    """Steps 2 and 3 of the newest manifest: what an older one names may have been trimmed meanwhile."""
+    """Run steps 2 and 3, and retry with a newer manifest if data was trimmed meanwhile."""
     while True:
         try:
             history = env.history(manifest)
@@ -135,7 +136,7 @@ async def _recovered(env: Environment, manifest: Manifest, owner: Ownership) -> 
 
 
 async def _still_mine(env: Environment, manifest: Manifest, owner: Ownership) -> Manifest:
-    """The manifest as it is now: what is missing or strange may be the doing of others who cleaned up.
+    """Reread the manifest, because another client's cleanup may explain missing or invalid data.
 
     Raises: Fenced: there is a later opener.
     """
@@ -161,7 +162,8 @@ async def close_at(
     segment = manifest.open_segment
     assert segment is not None
     inline, key = register, None
-    if found.end is not None:  # dropped for want of blocks, it leaves the checkpoint before it
+    # A segment without blocks is dropped, which leaves the previous checkpoint valid.
+    if found.end is not None:
         history = env.history(manifest)
         inline, key = await history.store_register(manifest.log_id, segment.id, register)
     closed = await env.catalog.change(

@@ -1,7 +1,8 @@
-"""``verify``: walk the chain of a log, or of a range of it, and look at every byte.
+"""Verifies every byte along the chain of a log, or of a range of it.
 
-It reads manifest, pages, registers, blocks, padding, indexes and footers, and the end marks of unsealed segments. It does
-not look at what nobody reads: bytes above the end of an unsealed file, words of side files, older versions of a record.
+It reads the manifest, pages, registers, blocks, padding, indexes and footers, and the end marks of
+unsealed segments. It skips what nobody reads: the bytes after the end of an unsealed file, the
+words in side files, and older versions of a record.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from woodpecker.segments.read_ahead import ReadAhead
 MOVED_TRIES = 8  # re-reads of the manifest without any progress
 
 Progress = Callable[[int, int], None]
-"""(entries verified, entries to verify); called now and then."""
+"""A callback that periodically receives the number of verified entries and the total."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,15 +65,16 @@ async def verify_log(
     repair: bool = False,
     progress: Progress | None = None,
 ) -> VerifyReport:
-    """Check manifest, pages, blocks, chain, index, footers, registers, padding; whole segments.
+    """Check the manifest, pages and whole segments: blocks, chain, index, footer, register,
+    padding.
 
     Args:
         start, end: only segments that hold seqs in [start, end); None: from the first kept, to the
             visible tail as it is now.
-        repair: mend what can be mended without losing anything acknowledged; say what is lost else.
+        repair: repair damage if that loses nothing acknowledged, and otherwise report what is lost.
     Raises:
         Corrupt(where=): the first damage, by object or file and place in it.
-        NotFound: no such log. InvalidRequest: no range. Unavailable.
+        NotFound: no such log. InvalidRequest: the range is invalid. Unavailable.
     Cancellation: safe at any time.
     """
     for bound in (start, end):
@@ -151,9 +153,9 @@ class _Walk:
                 await self._one(manifest, segment)
 
     def _link_from(self, manifest: Manifest) -> None:
-        """Where the walk begins: at the anchor, unless it is in the middle already."""
+        """Start the walk at the anchor, unless it is already past it."""
         if self._last is not None and self._last[0] < manifest.anchor.first_segment - 1:
-            self._last = self._register = None  # trimmed past us: go on at the anchor
+            self._last = self._register = None  # a trim overtook us, so resume at the anchor
         anchor = manifest.anchor
         if self._last is None and self._start <= anchor.seq:
             self._last = (anchor.first_segment - 1, anchor.seq, anchor.digest)
@@ -239,7 +241,7 @@ class _Walk:
 
     def _on_block(self, block: Block) -> None:
         where = block.where
-        _ = block.lengths  # must add up; decompresses the body
+        _ = block.lengths  # this decompresses the body and checks that the lengths add up
         times = block.timestamps
         first, last = block.first_timestamp_us, block.last_timestamp_us
         falls = times is not None and any(map(gt, times, times[1:]))

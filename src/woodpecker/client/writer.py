@@ -1,6 +1,7 @@
 """The public writer of a log.
 
-``append`` puts an entry in the ``Queue``, which assigns its seq. The ``GroupCommitter`` packs a
+``append`` puts an entry in the ``AppendQueue``, which assigns its seq. The ``GroupCommitter`` packs
+a
 draft into a block, ``SegmentWriter.submit`` makes it durable, and the future gets the seq. The
 rules are in ``core``: batcher, rolling, segment_life, producers, timestamps and outcomes.
 """
