@@ -555,6 +555,7 @@ class QueueReport:
     dead: int
     workers: int
     is_at_limit: bool
+    busiest_key: bytes = b""
     where: Where = ANYTHING
     trouble: str = ""
     done: Position | None = None

@@ -285,6 +285,8 @@ def _queue_facts(found: dict[str, Any]) -> dict[str, object]:
         facts["rejected"] = f"{queue.rejected}, not yet in the dead-letter channel{why}"
     if queue.is_at_limit:
         facts["limit"] = "reached: no new messages are delivered until some are finished"
+    if queue.busiest_key:
+        facts["busiest key"] = one_line(queue.busiest_key)
     facts["workers"] = str(queue.workers)
     if len(found["partitions"]) > 1:
         facts["partitions"] = "\n".join(

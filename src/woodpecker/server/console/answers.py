@@ -276,6 +276,7 @@ class Queue(Answer):
     dead_letters: str | None
     ordered: str | None
     holds_retention: bool
+    busiest_key: str | None
 
 
 class Subscription(Answer):

@@ -25,6 +25,8 @@ class QueueState:
         workers: The number of connected workers. With several partitions, the workers are counted
             in each partition, and this is the highest count.
         is_at_limit: Whether so many messages are unfinished that no new ones are delivered.
+        busiest_key: If an ordered queue is at that limit, the key with the most unfinished messages,
+            as text. Otherwise None.
         ack_wait_s, max_deliveries, dead_letters, ordered: The settings that ``Channel.subscribe``
             describes.
         holds_retention: Whether unfinished messages are kept beyond the channel's retention. This
@@ -44,6 +46,7 @@ class QueueState:
     dead_letters: str | None
     ordered: Literal["key"] | None
     holds_retention: bool
+    busiest_key: str | None = None
 
 
 def state_of(report: QueueReport) -> QueueState:
@@ -62,6 +65,7 @@ def state_of(report: QueueReport) -> QueueState:
         dead_letters=report.dead_letters or None,
         ordered="key" if report.is_ordered else None,
         holds_retention=report.holds,
+        busiest_key=report.busiest_key.decode(errors="backslashreplace") or None,
     )
 
 
@@ -77,4 +81,5 @@ def total_of(parts: Sequence[QueueState]) -> QueueState:
         trouble=next((part.trouble for part in parts if part.trouble), ""),
         workers=max(part.workers for part in parts),
         is_at_limit=any(part.is_at_limit for part in parts),
+        busiest_key=next((part.busiest_key for part in parts if part.busiest_key), None),
     )

@@ -205,10 +205,14 @@ def _gap(asked: Asked, expected: int) -> Refusal:
 
 
 def gone(vcid: int) -> Refusal:
-    """Return the refusal for a request that names a channel which does not exist."""
+    """Return the refusal for a request that names a channel which does not exist.
+
+    A user who may not see a channel gets the same words, so that they reveal nothing.
+    """
     return Refusal(
         kind=ErrorCode.GONE,
-        message=f"channel {vcid} was deleted, and its name with it; create_channel() makes a new one",
+        message=f"channel {vcid} was deleted, and its name with it, or you have no permission for it; "
+        "check your grants, or make a new one with create_channel()",
     )
 
 

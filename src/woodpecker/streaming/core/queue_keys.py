@@ -7,6 +7,7 @@ workers could run both at once. Messages without a key are in no order.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from woodpecker.streaming.core.spans import Spans
@@ -50,6 +51,13 @@ class KeyOrder:
     def is_blocked(self, offset: int) -> bool:
         """Return whether an earlier message of the same key is still open."""
         return offset in self._before
+
+    def newest_of_busiest(self) -> int | None:
+        """Return the last offset of the key with the most open messages, if any key has several."""
+        if not self._before:
+            return None
+        ((key, _),) = Counter(self._keys.values()).most_common(1)
+        return self._last[key]
 
     def close(self, first: int, end: int) -> list[int]:
         """Forget closed messages, and return the offsets that have become the first of a key."""

@@ -27,6 +27,7 @@ _REPORT = requests.QueueReport(
     dead=5,
     workers=6,
     is_at_limit=True,
+    busiest_key=b"k",
 )
 _LOCATED = replace(
     _REPORT,

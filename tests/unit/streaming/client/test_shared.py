@@ -11,14 +11,14 @@ from contextlib import asynccontextmanager
 import pytest
 from tests.tiers import seeds
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES, SETTINGS, Town
-from tests.unit.streaming.test_colon_names import service
+from tests.unit.streaming.test_colon_names import grants, service
 from tests.unit.streaming.test_quotas import limited
 
 import woodpecker as wp
 from woodpecker.errors import Closed, InvalidRequest, NotFound, OutcomeUnknown, Overloaded
 from woodpecker.streaming import StreamingClient, Where
 from woodpecker.streaming.client.worker import Worker
-from woodpecker.streaming.core import users
+from woodpecker.streaming.core import queue_rules, users
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.queues.work_stream import ranges_of
 from woodpecker.streaming.node.service import StreamingNode
@@ -500,3 +500,48 @@ async def test_removing_or_replacing_dead_letters_needs_the_permission_for_the_o
         await own.alter_queue("w", dead_letters="mine")
         await admin.delete_channel("mine")
         assert (await channel.alter_queue("w", dead_letters="")).dead_letters is None
+
+
+async def send_keys(channel, *keys):
+    async with channel.producer() as producer:
+        await producer.send_many(wp.Message(b"", key=key) for key in keys)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@on_virtual_time
+async def test_a_trimmed_message_holds_up_no_key_and_is_not_counted(is_running):
+    async with a_channel() as (_, channel), worker(channel, ordered="key") as jobs:
+        await send_keys(channel, b"k", b"k")
+        first = await anext(jobs)
+        if is_running:
+            await channel.trim("latest")
+        await jobs.nack(first, delay_s=3600)
+        await jobs.flush()
+        await channel.trim("latest")
+        state = await channel.describe_queue("w")
+        assert (state.waiting, state.delayed, state.dead) == (0, 0, 0)
+        await send_keys(channel, b"k")
+        assert [one.offset for one in await jobs.take(timeout_s=3)] == [2]
+
+
+@on_virtual_time
+async def test_an_ordered_queue_at_its_limit_names_the_key_that_fills_it(monkeypatch):
+    monkeypatch.setattr(queue_rules, "QUEUE_UNFINISHED", 100)
+    async with a_channel(partitions=2) as (_, channel), worker(channel, ordered="key") as jobs:
+        for count, expected in ((50, None), (60, "hot\\xff")):
+            await send_keys(channel.partition(1), b"a", b"a", *[b"hot\xff"] * count)
+            await jobs.nack(await jobs.take(timeout_s=3), delay_s=3600)
+            assert (await channel.describe_queue("w")).busiest_key == expected
+
+
+@on_virtual_time
+async def test_a_worker_that_loses_all_permissions_is_told_so_and_its_job_is_not_counted():
+    async with service("db") as (ann, admin, access):
+        channel = await admin.open_channel("db")
+        await fill(channel, 1)
+        async with worker(await ann.open_channel("db")) as jobs:
+            await anext(jobs)
+            await access.change(lambda rules: users.revoked(rules, "ann", grants("db")))
+            with pytest.raises(NotFound, match="or you have no permission"):
+                await anext(jobs)
+        assert await drain(channel) == {0: 1}

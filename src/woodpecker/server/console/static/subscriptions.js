@@ -108,6 +108,7 @@ const troublesOf = (name, queue) =>
   [
     queue.trouble && `The dead letters of ${name} (${count(queue.rejected)}) cannot be sent: ${queue.trouble}`,
     queue.is_at_limit && `Subscription ${name} has too many unfinished messages, so it delivers no new ones.`,
+    queue.busiest_key && `The longest backlog of ${name} is that of the key ${queue.busiest_key}.`,
   ].filter(Boolean);
 
 // Each shared subscription has a row with its sums, and on request a row for each partition.

@@ -221,6 +221,7 @@ class Queue:
     def describe(self) -> QueueDescription:
         """Count the queue's messages by their state. This does not prove ownership."""
         self._check()
+        self._skip_removed()
         state, fold = self.state, self._leader.sequencer.fold
         start = min(fold.offsets[self.vcid].start, self._end)
         unread = count_of(state.unread.within(start, self._end))
@@ -239,6 +240,15 @@ class Queue:
             workers=len(self._workers),
             is_at_limit=self.room == 0,
         )
+
+    async def busiest_key(self) -> bytes:
+        """Return the key with the longest backlog if the queue is at its limit, or else b""."""
+        keys = self.state.keys
+        offset = None if keys is None or self.room else keys.newest_of_busiest()
+        if offset is None:
+            return b""
+        handouts, _ = await self.read(offset, offset + 1)
+        return bytes(handouts[0].outgoing().messages.keys[0]) if handouts else b""
 
     # --- dead letters ---
 
@@ -301,6 +311,7 @@ class Queue:
         if self._is_running or self.ended is not None:
             self.wake()
             return
+        self._skip_removed()
         self._is_running = True
         try:
             if self.state.credit and self._durable_generation == self.generation:
@@ -347,6 +358,16 @@ class Queue:
         # The fold learns of a deletion before it is acknowledged.
         if self.vcid not in self._leader.sequencer.fold.vchannels:
             raise Refused(gone(self.vcid))
+
+    def _skip_removed(self) -> None:
+        """Finish the waiting messages below the channel's start, so that they hold up no key.
+
+        A message that was locked when the start moved may come back at any later time.
+        """
+        fold = self._leader.sequencer.fold
+        row = fold.queues.get((self.vcid, self.name))
+        if row is not None and row.first < fold.offsets[self.vcid].start and self.state.unfinished:
+            self.state.skip(0, fold.offsets[self.vcid].start)
 
     def _stable_end(self) -> int:
         oldest = self._leader.isolation.oldest_open(self.vcid)

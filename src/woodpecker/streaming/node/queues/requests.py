@@ -81,10 +81,13 @@ class QueueRequests:
         reports = []
         for name in names:
             queue = leader.queues.find(request.vcid, name)
-            if queue is not None and request.locate:
-                reports.append(await self._located(queue, with_ranges=bool(request.name)))
-            elif queue is not None:
-                reports.append(self._report(queue))
+            if queue is None:
+                continue
+            if request.locate:
+                report = await self._located(queue, with_ranges=bool(request.name))
+            else:
+                report = self._report(queue)
+            reports.append(replace(report, busiest_key=await queue.busiest_key()))
         return QueueReports(queues=reports)
 
     async def _create(self, request: CreateQueue) -> Queue:
