@@ -129,6 +129,9 @@ class Prefetcher:
             self._window = self._prefetch
         if self.ready:
             await self._let_others_run()
+        elif self._suspects.waiting:
+            # Their locks may have expired while a job was blocking the event loop.
+            self._review(self._runtime.monotonic_ms())
         if not self.ready and (suspect := await self._wait(count, timeout_s)) is not None:
             return [suspect]
         ready = self.ready
