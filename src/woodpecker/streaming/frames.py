@@ -75,6 +75,7 @@ class Attach:
     session: int  # chosen by the client, unique on this stream
     producer: str = ""
     epoch: int = -1
+    vcid: int = 0  # the channel in which a name fences; 0: all channels of the log [C142]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

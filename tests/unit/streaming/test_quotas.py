@@ -11,6 +11,8 @@ from tests.unit.streaming.test_colon_names import read, send, service
 from woodpecker.errors import InvalidRequest, Overloaded
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Quota
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -119,3 +121,34 @@ async def test_a_broadcast_over_the_stored_bytes_reaches_none_of_its_targets():
         await asyncio.sleep(2)
         await admin.broadcast(["other", "q"], b"more", key="c")
         assert await read(other) == [b"more"]
+
+
+@on_virtual_time
+async def test_ephemeral_messages_count_towards_the_rate_and_keep_their_order():
+    async with limited("q", bytes_s=20_000, bytes_kept=50_000) as (_, admin):
+        channel = await admin.create_channel("q")
+        payloads = [bytes([number]) * 10_000 for number in range(30)]
+        async with (
+            asyncio.timeout(60),
+            channel.consume() as consumer,
+            channel.producer() as producer,
+        ):
+            await producer.send(b"stored")
+            await anext(consumer)
+            sends = [producer.send_many([payload], ephemeral=True) for payload in payloads]
+            assert 12 < await seconds_of(asyncio.gather(*sends)) < 16
+            assert [(await anext(consumer)).payload for _ in payloads] == payloads
+            await producer.send(b"they took no space")
+
+
+@on_virtual_time
+async def test_an_ephemeral_message_fails_rather_than_arrive_after_a_later_one(monkeypatch):
+    refusals = iter([Refusal(kind=ErrorCode.LATER, message="over the rate", after_ms=1)])
+    monkeypatch.setattr(Quotas, "admit_ephemeral", lambda *_: next(refusals, None))
+    async with (
+        service("db") as (_, admin, _),
+        (await admin.create_channel("q")).producer() as producer,
+    ):
+        sends = [producer.send_many([payload], ephemeral=True) for payload in (b"a", b"b")]
+        first, second = await asyncio.gather(*sends, return_exceptions=True)
+        assert (type(first), second) == (Overloaded, [])

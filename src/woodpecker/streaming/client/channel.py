@@ -133,8 +133,8 @@ class Channel(ChannelAdmin):
         """Return a producer for this channel, to use in ``async with``.
 
         Args:
-            name: A name for the producer. Opening a named producer fences any earlier producer with
-                the same name, and aborts the earlier producer's open transactions. A producer
+            name: A name for the producer. Opening a named producer fences any earlier producer of
+                this channel with the same name, and aborts its open transactions. A producer
                 without a name fences nobody.
         """
         if self._layout.is_whole:

@@ -23,6 +23,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import takewhile
 from typing import Any
 
 from woodpecker.streaming.client.failures import ROUTING, WAITING
@@ -149,6 +150,7 @@ class InFlightWindow:
         self._hole_at: int | None = None  # the lowest sequence number that was dropped
         self._broken: set[int] = set()  # transactions that lost a batch
         self._paused_until_ms = 0.0
+        self._is_throttled = False  # an ephemeral batch has been told to wait
 
     # --- queueing ---
 
@@ -231,6 +233,9 @@ class InFlightWindow:
         if not self.waiting:
             return None
         head = self.waiting[0]
+        # Ephemerals have no sequence number, so a later batch could pass one that is refused.
+        if self._is_throttled and (self.ephemerals or now_ms < self._paused_until_ms):
+            return None
         if len(self.ephemerals if head.ephemeral else self.flying) >= IN_FLIGHT:
             return None
         is_closed = not head.is_open or len(self.waiting) > 1
@@ -282,7 +287,7 @@ class InFlightWindow:
         With the verdict DROP, the batch has already been removed from the window.
         """
         if sequence < 0:
-            return (self.ephemerals.popleft() if self.ephemerals else None), BatchVerdict.DROP
+            return self._on_ephemeral_refused(refusal, now_ms)
         draft = next((d for d in self.flying if d.is_out and d.sequence == sequence), None)
         if draft is None:
             return None, BatchVerdict.AGAIN
@@ -303,6 +308,28 @@ class InFlightWindow:
         elif verdict is BatchVerdict.RENEW:
             self.is_forgotten = True
         return draft, verdict
+
+    def _on_ephemeral_refused(
+        self, refusal: Refusal, now_ms: float
+    ) -> tuple[Draft | None, BatchVerdict]:
+        draft = self.ephemerals.popleft() if self.ephemerals else None
+        if draft is None or refusal.kind is not ErrorCode.LATER:
+            return draft, BatchVerdict.DROP
+        # A retry was the first in line. Any other batch was sent after those refused before it.
+        self.waiting.insert(0 if draft.refusal else len(self._refused_ephemerals()), draft)
+        draft.is_out, draft.refusal = False, refusal
+        self._is_throttled = True
+        self._paused_until_ms = now_ms + (refusal.after_ms or RETRY_MS)
+        return draft, BatchVerdict.AGAIN
+
+    def _refused_ephemerals(self) -> list[Draft]:
+        return list(takewhile(lambda one: one.ephemeral and one.refusal, self.waiting))
+
+    def take_overtaken(self, accepted: Draft) -> list[Draft]:
+        """Remove and return the refused ephemerals that would now arrive after a later one."""
+        if not accepted.ephemeral or accepted.refusal is not None:
+            return []
+        return [self.waiting.popleft() for _ in self._refused_ephemerals()]
 
     def on_break(self) -> list[Draft]:
         """Mark all unanswered batches as cut after a stream ends. Return the lost ephemerals."""

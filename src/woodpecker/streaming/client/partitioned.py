@@ -56,6 +56,7 @@ class PartitionedProducer(Producer):
         try:
             await super().open()
             await self._open_added()
+            await self._fence_other_name()
         except BaseException:
             await self._leave()
             raise
@@ -64,6 +65,18 @@ class PartitionedProducer(Producer):
         if self.name is None:
             self._layout.followers[self] = None
         return self
+
+    async def _fence_other_name(self) -> None:
+        """Fence a predecessor that knew the channel with another number of partitions.
+
+        In partition 0, the name ends in ":0" only if the handle was opened with several partitions.
+        """
+        # Where names are not scoped to channels, this could fence the producer of another channel.
+        is_scoped = self.session.producer != self._session_name
+        if self.name and len(self._parts) > 1 and is_scoped:
+            other = f"{self.name}:0" if self._session_name == self.name else self.name
+            fencer = await Producer(self._env, self._lane, self._info, other).open()
+            await fencer.close()
 
     async def _open_added(self) -> None:
         while infos := self._layout.partitions[len(self._parts) :]:

@@ -9,7 +9,7 @@ import asyncio
 from collections import deque
 from itertools import count
 
-from woodpecker.errors import Aborted, OutcomeUnknown, WoodpeckerError
+from woodpecker.errors import Aborted, OutcomeUnknown, Overloaded, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
@@ -296,6 +296,9 @@ class ProduceLane:
         if draft is not None:
             self._route.worked()
             session.acknowledge(draft, ack, link.entry.term)
+            for overtaken in session.window.take_overtaken(draft):
+                text = "an ephemeral message was dropped, because the channel was over its rate"
+                session.fail(overtaken, Overloaded(f"{session.what}: {text}; send more slowly"))
         self._wake(session)
 
     def _on_refused(self, link: _Link, frame: BatchRefused) -> None:

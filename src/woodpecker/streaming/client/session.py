@@ -242,7 +242,7 @@ class ProducerSession:
         """Return the frame that attaches this session to a stream."""
         if self.window.is_forgotten:
             self.producer, self.epoch, self.grant_tick = "", -1, -1
-        return Attach(session=self.number, producer=self.producer, epoch=self.epoch)
+        return Attach(session=self.number, producer=self.producer, epoch=self.epoch, vcid=self.vcid)
 
     def on_attached(self, frame: Attached) -> Refusal | None:
         """Handle the response to ``attach``. Return a refusal if the session must end."""

@@ -24,6 +24,7 @@ from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.producer_names import name_of, namesake_of
 from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.tables.producers import Result, Session
 from woodpecker.streaming.core.tables.transactions import Txn
@@ -116,6 +117,8 @@ def judge(
     """
     session = fold.sessions.get(asked.producer)
     first = _unknown(fold, asked, tick) if session is None else _known(session, asked)
+    if first is None and asked.epoch:
+        first = _fenced_by_namesake(fold, asked)
     if first is not None:
         return first if isinstance(first, Repeat) else _resting(fold, first)
     plain = _malformed(asked, settings)
@@ -141,20 +144,17 @@ def _resting(fold: Fold, refusal: Refusal) -> Refuse:
 
 def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
     """Check a batch against its existing session. Return None if it is the next batch."""
-    who = f"producer {asked.producer!r}"
+    expected = session.last_sequence + 1
+    if asked.epoch == session.epoch and asked.sequence == expected:
+        return None
+    who = f"producer {name_of(asked.producer)!r}"
     if asked.epoch > session.epoch:
         return Refusal(
             kind=ErrorCode.MOVED,
             message=f"{who}: epoch {asked.epoch} was granted by a newer leader; look up the current leader",
         )
     if asked.epoch < session.epoch:
-        return Refusal(
-            kind=ErrorCode.STALE_PRODUCER,
-            message=f"{who}: epoch {asked.epoch} was replaced by {session.epoch}; open a new producer",
-        )
-    expected = session.last_sequence + 1
-    if asked.sequence == expected:
-        return None
+        return _replaced(asked, session)
     if asked.sequence > expected:
         return _gap(asked, expected)
     for result in session.results:
@@ -167,12 +167,26 @@ def _known(session: Session, asked: Asked) -> Repeat | Refusal | None:
     )
 
 
+def _fenced_by_namesake(fold: Fold, asked: Asked) -> Refusal | None:
+    """Return a refusal if the name's other session in this channel is newer [C142]."""
+    other = fold.sessions.get(namesake_of(asked.producer, asked.vcid))
+    return _replaced(asked, other) if other is not None and other.epoch > asked.epoch else None
+
+
+def _replaced(asked: Asked, newer: Session) -> Refusal:
+    return Refusal(
+        kind=ErrorCode.STALE_PRODUCER,
+        message=f"producer {name_of(asked.producer)!r}: epoch {asked.epoch} was replaced by "
+        f"{newer.epoch}; open a new producer",
+    )
+
+
 def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
     """Check a batch that has no session. Return None if it may start one.
 
     An id that was granted after every forgotten session has never written anything [C8].
     """
-    who = f"producer {asked.producer!r}"
+    who = f"producer {name_of(asked.producer)!r}"
     if asked.epoch > 0 or asked.grant_tick <= fold.sessions.forgotten_tick:
         return Refusal(
             kind=ErrorCode.EXPIRED,
@@ -198,7 +212,7 @@ def _unknown(fold: Fold, asked: Asked, tick: int) -> Refusal | None:
 def _gap(asked: Asked, expected: int) -> Refusal:
     return Refusal(
         kind=ErrorCode.GAP,
-        message=f"producer {asked.producer!r}: sequence {asked.sequence} came before {expected}; "
+        message=f"producer {name_of(asked.producer)!r}: sequence {asked.sequence} came before {expected}; "
         f"send again from {expected}",
         expected=expected,
     )

@@ -6,7 +6,8 @@
        etcd says who lives, and records of processes stand still; in buckets they are rewritten rarely
 3      the archive, compaction and retention by size; Kafka's transactions and its consumer protocol
 4      work queues: shared subscriptions and Kafka's share groups
-5      the progress of subscriptions in the log; where the removed messages of a channel end
+5      the progress of subscriptions in the log; where the removed messages of a channel end;
+       producers' names are scoped to their channel
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -24,6 +25,7 @@ ANNOUNCED = 2  # from here on all know announcements, and records that say how l
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
 QUEUES = 4
+PRODUCER_NAMES_BY_CHANNEL = 5
 EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
 
 

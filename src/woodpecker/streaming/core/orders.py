@@ -25,6 +25,7 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.producer_names import name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables.broadcasts import Place
 from woodpecker.streaming.core.tables.producers import Verdict, order_of
@@ -51,19 +52,21 @@ def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
         if epoch == 0:
             return AttachedAs(producer=producer, epoch=0, next_sequence=0, rests_on=fold.next_seq)
         return _refuse(
-            fold, ErrorCode.EXPIRED, f"producer {producer!r} was forgotten; open a new producer"
+            fold,
+            ErrorCode.EXPIRED,
+            f"producer {name_of(producer)!r} was forgotten; open a new producer",
         )
     if epoch < session.epoch:
         return _refuse(
             fold,
             ErrorCode.STALE_PRODUCER,
-            f"producer {producer!r}: epoch {epoch} was replaced by {session.epoch}; open a new producer",
+            f"producer {name_of(producer)!r}: epoch {epoch} was replaced by {session.epoch}; open a new producer",
         )
     if epoch > session.epoch:
         return _refuse(
             fold,
             ErrorCode.MOVED,
-            f"producer {producer!r}: epoch {epoch} was granted by a newer owner",
+            f"producer {name_of(producer)!r}: epoch {epoch} was granted by a newer owner",
         )
     return granted(fold, producer)
 
@@ -74,7 +77,7 @@ def grant(fold: Fold, producer: str, *, tick: int) -> Grant | Refuse:
         return Grant(producer=producer)
     refusal = Refusal(
         kind=ErrorCode.LATER,
-        message=f"producer {producer!r}: {len(fold.sessions)} producers write here; try again later",
+        message=f"producer {name_of(producer)!r}: {len(fold.sessions)} producers write here; try again later",
         after_ms=1_000,
     )
     return Refuse(refusal=refusal, rests_on=fold.next_seq)

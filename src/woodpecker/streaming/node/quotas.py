@@ -149,13 +149,30 @@ class Quotas:
         for names, quota in self._quotas_of(rules, vcid, channel.name):
             if quota.bytes_kept and pchannel in self._kept:
                 self._kept[pchannel][names] += size_bytes
-            if quota.bytes_s:
-                rate = share(quota.bytes_s, self._others.get(names, NOTHING))
-                bucket = self._buckets.get(names, Bucket())
-                self._buckets[names] = bucket.with_written(size_bytes, rate, now_ms)
-                self._wrote[names] += size_bytes
+            self._charge_rate(names, quota, size_bytes, now_ms)
         for names in [names for names in self._buckets if names not in rules.quotas]:
             del self._buckets[names]
+
+    def admit_ephemeral(self, fold: Fold, vcid: int, size_bytes: int) -> Refusal | None:
+        """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
+        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
+        if rules is None or not rules.quotas or channel is None:
+            return None
+        now_ms = self._runtime.monotonic_ms()
+        quotas = list(self._quotas_of(rules, vcid, channel.name))
+        for names, quota in quotas:
+            if refusal := self._rate_problem(names, quota, now_ms):
+                return refusal
+        for names, quota in quotas:
+            self._charge_rate(names, quota, size_bytes, now_ms)
+        return None
+
+    def _charge_rate(self, names: str, quota: Quota, size_bytes: int, now_ms: float) -> None:
+        if quota.bytes_s:
+            rate = share(quota.bytes_s, self._others.get(names, NOTHING))
+            bucket = self._buckets.get(names, Bucket())
+            self._buckets[names] = bucket.with_written(size_bytes, rate, now_ms)
+            self._wrote[names] += size_bytes
 
     # --- stored bytes ---
 

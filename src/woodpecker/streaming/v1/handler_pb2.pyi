@@ -72,14 +72,16 @@ class ProduceReady(_message.Message):
     def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ...) -> None: ...
 
 class Attach(_message.Message):
-    __slots__ = ("session", "producer", "epoch")
+    __slots__ = ("session", "producer", "epoch", "vcid")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
     session: int
     producer: str
     epoch: int
-    def __init__(self, session: _Optional[int] = ..., producer: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
+    vcid: int
+    def __init__(self, session: _Optional[int] = ..., producer: _Optional[str] = ..., epoch: _Optional[int] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class Attached(_message.Message):
     __slots__ = ("session", "producer", "epoch", "next_sequence", "grant_tick")

@@ -71,6 +71,7 @@ PRODUCE_UP: tuple[frames.ProduceUp, ...] = (
     frames.ProduceHello(pchannel="p0", term=3, incarnation="f" * 32, client="c"),
     frames.Attach(session=1, producer="billing", epoch=4),
     frames.Attach(session=2),
+    frames.Attach(session=3, producer="billing", vcid=7),
     frames.Batch(session=1, sequence=0, vcid=5, messages=FULL, grant_tick=17),
     frames.Batch(
         session=1, sequence=1, vcid=5, messages=PLAIN, txn_number=2, begin=True, keep_alive_ms=9000

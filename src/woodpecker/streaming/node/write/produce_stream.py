@@ -23,7 +23,9 @@ from woodpecker.streaming.core.admission import (
     too_large,
 )
 from woodpecker.streaming.core.batch_meta import Data
+from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
 from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
+from woodpecker.streaming.core.producer_names import aborts_before_grant, in_channel, name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -244,7 +246,7 @@ class Production:
             self._refuse(batch.session, batch.sequence, problem, cost)
             return
         if batch.ephemeral:
-            self._ephemeral(batch, cost)
+            self._ephemeral(batch, size, cost)
             return
         asked = _asked(batch, session, size)
         sequencer = leader.sequencer
@@ -295,7 +297,7 @@ class Production:
         if isinstance(written, Data) and written.number >= 0:
             leader.timers.wrote(written)
 
-    def _ephemeral(self, batch: frames.Batch, cost: int) -> None:
+    def _ephemeral(self, batch: frames.Batch, size: int, cost: int) -> None:
         """Assign a tick to an ephemeral batch and deliver it once earlier batches are durable.
 
         The batch is never written to the log.
@@ -304,6 +306,10 @@ class Production:
         if batch.vcid not in sequencer.fold.vchannels:
             refuse = Refuse(refusal=gone(batch.vcid), rests_on=sequencer.fold.next_seq)
             self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
+            return
+        if refusal := leader.context.quotas.admit_ephemeral(sequencer.fold, batch.vcid, size):
+            leader.counts.refused(refusal)
+            self._refuse(batch.session, batch.sequence, refusal, cost)
             return
         tick = self._unpersisted_tick(batch.session, batch.sequence, cost)
         if tick is None:
@@ -347,7 +353,7 @@ class Production:
             )
         if self._leader.refusal is not None:
             self._refuse(frame.session, -1, self._leader.refusal)
-        elif len(frame.producer) > PRODUCER_MAX_CHARS:
+        elif len(name_of(frame.producer)) > PRODUCER_MAX_CHARS:
             text = f"a producer id of {len(frame.producer)} characters; the limit is {PRODUCER_MAX_CHARS}"
             self._refuse(frame.session, -1, Refusal(kind=ErrorCode.INVALID, message=text))
         elif frame.producer and frame.epoch < 0:
@@ -364,17 +370,23 @@ class Production:
     def _grant(self, frame: frames.Attach) -> None:
         """Grant a named producer its next epoch. The response waits until the grant is durable."""
         sequencer = self._leader.sequencer
-        body = grant(sequencer.fold, frame.producer, tick=sequencer.next_tick)
+        fold, producer = sequencer.fold, frame.producer
+        # An older leader would not let the two ids of a name fence each other.
+        if frame.vcid > 0 and fold.features >= PRODUCER_NAMES_BY_CHANNEL:
+            producer = in_channel(name_of(producer), frame.vcid)
+        body = grant(fold, producer, tick=sequencer.next_tick)
         if isinstance(body, Refuse):
             self._refuse(frame.session, -1, body.refusal)
             return
         try:
+            for abort in aborts_before_grant(fold, producer):
+                sequencer.write_entry(abort, vcid=fold.open[abort.txn].vcid)
             sequencer.write_entry(body)
         except WoodpeckerError as error:
             self._refuse(frame.session, -1, _refusal_of(error, sequencer))
             return
         self._leader.timers.decided()
-        self._attached(frame.session, granted(sequencer.fold, frame.producer))
+        self._attached(frame.session, granted(fold, producer))
 
     def _grant_anonymous(self, frame: frames.Attach) -> None:
         """Create a producer id in memory only. The producer's first batch records it in the log."""
