@@ -153,7 +153,7 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
     def close(self) -> None:
         """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
         error = sys.exception()
-        self._portal.let_go(lambda: self._inner.close_after(error))
+        self._portal.let_go(lambda: self._inner._close_after(error))  # noqa: SLF001  not for users
 
 
 def blocking_subscription(

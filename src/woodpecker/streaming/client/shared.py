@@ -163,10 +163,10 @@ class SharedSubscription:
         close does not cost a message its last one. A message that was only prefetched uses up no
         delivery. A second call has no effect. The errors are those of ``flush``.
         """
-        await self.close_after(sys.exception())
+        await self._close_after(sys.exception())
 
-    async def close_after(self, error: BaseException | None) -> None:
-        """Internal: close, given the exception that the program is handling."""
+    async def _close_after(self, error: BaseException | None) -> None:
+        """Close, given the exception that the program is handling."""
         async with self._changing:
             if not self._is_open:
                 return
@@ -201,11 +201,11 @@ class SharedSubscription:
         trace: TracebackType | None,
     ) -> None:
         if error is None:
-            await self.close_after(None)
+            await self._close_after(None)
         else:
             # The block's own error is the one to report.
             with suppress(WoodpeckerError):
-                await self.close_after(error)
+                await self._close_after(error)
 
     # --- taking messages ---
 
