@@ -19,7 +19,7 @@ FIRST_AHEAD = 2  # loads started for the first result; doubles with every result
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrefetchLoad(Generic[T]):
-    """One load to come: how many bytes its result holds, and what starts it."""
+    """A planned load: the size of its result, and the function that starts it."""
 
     size_bytes: int
     start: Callable[[], Coroutine[Any, Any, T]]
@@ -27,7 +27,10 @@ class PrefetchLoad(Generic[T]):
 
 @dataclass(slots=True, kw_only=True)
 class Width:
-    """At most ``loads`` run or wait to be taken, of at most ``bytes`` together. It may change at any time."""
+    """Limits the number and total size of the loads that are running or not yet consumed.
+
+    The limits may change at any time.
+    """
 
     loads: int
     bytes: int
@@ -46,7 +49,8 @@ async def in_width(
 ) -> AsyncIterator[T]:
     """Yield the results of ``loads`` in their order, while the next ones are under way.
 
-    A gentle start means that whoever wants one result does not pay for many. A load that is larger
+    A gentle start means that a caller that wants one result does not pay for many. A load that is
+    larger
     than the width runs alone. The first failure ends the iteration. Closing the iterator, or
     cancelling the consumer, cancels what runs and waits for that.
     """

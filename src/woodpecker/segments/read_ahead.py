@@ -32,7 +32,7 @@ class ReadAhead:
 
     @property
     def is_wide(self) -> bool:
-        """Whether the reader has shown that it wants much, so that it need not start gently."""
+        """Whether the window has already grown, so that the reader can skip the slow start."""
         return self._window.slots > USUAL_SLOTS
 
     async def in_order(

@@ -24,22 +24,23 @@ from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
-TAIL_BYTES = 64 << 10  # read from the end at first: footer, register and a usual index
-FIRST_RANGE_BYTES = 512 << 10  # ranges double up to the next, so that small reads stay small
+TAIL_BYTES = 64 << 10  # the first read, which covers the footer, the register and a typical index
+FIRST_RANGE_BYTES = 512 << 10  # doubles up to ``RANGE_BYTES``, so small reads stay small
 RANGE_BYTES = REQUEST_BYTES
 CACHED_INDEX_BYTES = 16 << 20  # per object store
 
 
 def is_padded(segment: Segment, objects: ObjectStore, key: str) -> bool:
-    """Whether blocks are laid out as in a data file: where one may become the object by a new name.
+    """Whether the sealed object has a data file's padding, because it may be sealed in place.
 
-    A copy must have the same bytes, or a slow copier would replace the object by another one.
+    A copy must have the same bytes. Otherwise a slow copier would replace the object with a
+    different one.
     """
     return segment.kind is Kind.FILE and objects.local_path(key) is not None
 
 
 class _IndexCache:
-    """Indexes of sealed objects of one store, the least used forgotten first."""
+    """An LRU cache of the indexes of one store's sealed objects."""
 
     def __init__(self) -> None:
         self._indexes: OrderedDict[str, SealedIndex] = OrderedDict()
@@ -87,7 +88,7 @@ class SealedSource(ReadsAhead):
         self._cache = _CACHES.setdefault(objects, _IndexCache())
 
     async def blocks(self, seq: int) -> AsyncIterator[Block]:
-        """See the port."""
+        """Yield the blocks from the one that holds ``seq``."""
         if seq > self._end.seq:
             return
         index = await self._index()
@@ -106,16 +107,16 @@ class SealedSource(ReadsAhead):
                     yield block
 
     async def visible_end(self) -> int:
-        """See the port."""
+        """Return the seq after the segment's last entry."""
         return self._end.seq
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
-        """See the port; nothing is ever added to a sealed segment."""
+        """At the segment's end, sleep until the timeout, because a sealed segment never grows."""
         if seq >= self._end.seq:
             await self._runtime.sleep_ms(timeout_ms)
 
     async def seq_at(self, timestamp_us: int) -> int:
-        """See the port."""
+        """Return the first seq at or after ``timestamp_us``, or else the segment's end."""
         index = await self._index()
         for position in range(index.find_time(timestamp_us), len(index)):
             block = (await self._fetch(index, position, position + 1))[0]
@@ -125,7 +126,7 @@ class SealedSource(ReadsAhead):
         return self._end.seq
 
     async def check_rest(self) -> None:
-        """``verify`` reads sealed objects whole, by itself."""
+        """Do nothing, because ``verify`` reads whole sealed objects itself."""
 
     async def close(self) -> None:
         """Nothing is held open."""
@@ -197,7 +198,7 @@ class SealedSource(ReadsAhead):
         return block
 
     def _check_link(self, block: Block, previous: bytes | None) -> None:
-        """Whether the block follows the one read before it, and fits the segment's two ends."""
+        """Check that the block follows the previous one, and matches the segment's start and end."""
         header = block.header
         if header.number == 0:
             previous = bytes.fromhex(self._ref.segment.prev_digest)

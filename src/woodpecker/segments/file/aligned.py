@@ -1,4 +1,4 @@
-"""Buffers of kind ``file``: a pool to pack blocks into, and a window to read through."""
+"""Aligned buffers for ``file`` segments: a pool for packing blocks, and a window for reading."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _KEPT_SMALL = 8
 
 
 class Buffers:
-    """Pool of aligned buffers: those above the usual size are made for one block and given back."""
+    """A pool of aligned buffers. An oversized buffer is allocated for one block and then freed."""
 
     def __init__(self) -> None:
         self._large: deque[mmap] = deque(maxlen=_KEPT)
@@ -33,7 +33,7 @@ class Buffers:
             return make_buffer(SMALL_BYTES if is_small else _LARGE_BYTES)
 
     def give(self, buffer: mmap) -> None:
-        """Take it back, to be handed out again. Nobody may use it any more."""
+        """Return a buffer to the pool. The caller must no longer use it."""
         if len(buffer) == SMALL_BYTES:
             self._small.append(buffer)
         elif len(buffer) == _LARGE_BYTES:
@@ -41,7 +41,7 @@ class Buffers:
 
 
 class Window:
-    """Sequential reading through one buffer that is used again and again."""
+    """Reads a file sequentially through one reused buffer."""
 
     def __init__(self, file: DataFile, *, ahead_bytes: int = BUFFER_BYTES) -> None:
         self._file = file
@@ -51,9 +51,9 @@ class Window:
         self._size = 0
 
     def view(self, offset: int, size_bytes: int) -> memoryview:
-        """Bytes [offset, offset + size_bytes), fewer at the end of the file.
+        """Return the bytes [offset, offset + size_bytes), or fewer at the end of the file.
 
-        ``offset`` is a whole unit and never less than in the call before. The view is good until the
+        ``offset`` must be aligned to a unit and must never decrease. The view is valid until the
         next call.
         """
         if offset + size_bytes > self._start + self._size:
@@ -63,7 +63,8 @@ class Window:
 
     def _load(self, offset: int, size_bytes: int) -> None:
         kept = max(0, self._start + self._size - offset)
-        kept -= kept % UNIT_BYTES  # what ends inside a unit was the end of the file then
+        # Reread a partial unit, which was the end of the file at that time.
+        kept -= kept % UNIT_BYTES
         at = offset - self._start
         want = max(size_bytes, kept + self._ahead)
         if want > len(self._buffer):

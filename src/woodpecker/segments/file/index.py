@@ -1,7 +1,7 @@
-"""Where in a data file its blocks are: a sparse, growing list of places, kept per segment.
+"""A sparse index of the block positions in each segment's data file.
 
-Writers and readers of this process note places as they pass them; a search then walks at most a
-stride of headers. Only places behind verified or own blocks are noted.
+Writers and readers in this process record positions as they pass them, so a search scans at most
+one stride of headers. Only positions after blocks that were verified or written here are recorded.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _KEPT_SEGMENTS = 128  # a full one is some 200 KiB
 
 
 class Index:
-    """Places of one segment, in file order."""
+    """The recorded positions of one segment, in file order."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -26,7 +26,7 @@ class Index:
         self._times: list[int] = []
 
     def note(self, place: Position, timestamp_us: int) -> None:
-        """A block starts at ``place``, with this base timestamp. Cheap; most calls do nothing."""
+        """Record a block's position and base timestamp. This is cheap, as most calls do nothing."""
         if self._places and place.offset < self._places[-1].offset + STRIDE_BYTES:
             return
         with self._lock:
@@ -37,11 +37,11 @@ class Index:
             self._times.append(timestamp_us)
 
     def before_seq(self, seq: int) -> Position | None:
-        """The last place before every block that begins at ``seq``."""
+        """Return the last position that precedes every block starting at ``seq``."""
         return self._at(bisect_left(self._seqs, seq))
 
     def before_time(self, timestamp_us: int) -> Position | None:
-        """The last place whose block begins before ``timestamp_us``."""
+        """Return the last position whose block starts before ``timestamp_us``."""
         return self._at(bisect_left(self._times, timestamp_us))
 
     def _at(self, after: int) -> Position | None:
@@ -49,7 +49,7 @@ class Index:
 
 
 class Indexes:
-    """Indexes of the segments used last."""
+    """The indexes of the most recently used segments."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -1,13 +1,14 @@
-"""The buffer directory of kind ``file``: who it is, and what its files are called.
+"""The identity and the file names of the buffer directory that holds ``file`` segments.
 
     <directory>/buffer-id                          random, made once
     <directory>/host-id                            only where the machine has no id of its own
     <directory>/<log id>/<segment>-<token>.seg     blocks, each on its own 4 KiB unit
     <directory>/<log id>/<segment>-<token>.side    the side file
-    <directory>/<log id>/<segment>-spare.seg       waits to be written again (``spares.py``)
+    <directory>/<log id>/<segment>-spare.seg       kept for reuse (``spares.py``)
 
-The token (of the writer that opened the segment) is part of the name because two openers may prepare
-the same segment number: the slower one must never meet, let alone replace, the file of the other.
+The token (of the writer that opened the segment) is part of the name because two openers may
+prepare
+the same segment number. The slower one must never open or replace the other's file.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class BufferDirectory:
     """One buffer directory. Everything here blocks: call it from a thread.
 
     Args:
-        has_metadata_beside: wherever the directory is moved or copied, the store's metadata goes with it.
+        has_metadata_beside: the store's metadata is always moved or copied with the directory.
     """
 
     def __init__(
@@ -45,9 +46,9 @@ class BufferDirectory:
         self._place: FilePlace | None = None
 
     def place(self) -> FilePlace:
-        """Identity of host, boot and directory, made at first use.
+        """Return the ids of the host, the boot and the directory, creating them on first use.
 
-        Raises: OSError; NotFound: read-only, not there.
+        Raises: OSError. NotFound: the directory is missing, and access is read-only.
         """
         if self._place is None:
             if self._read_only:
@@ -67,12 +68,15 @@ class BufferDirectory:
         return self.path / log_id / f"{segment.id:012d}-{segment.token}.side"
 
     def find(self, log_id: str, segment: Segment, *, is_given_up: bool = False) -> Path:
-        """The data file of a segment, which may have been written on another machine.
+        """Return the path of a segment's data file, which may have been written on another machine.
 
         Args:
-            is_given_up: a person says that no other machine writes it, and accepts its loss.
-        Raises: OSError, NotFound; Unavailable: it is elsewhere, or may be written elsewhere: then this is
-            an old copy, whose end is not that of the log.
+            is_given_up: an operator has confirmed that no other machine writes the file, and
+                accepts its loss.
+        Raises:
+            Unavailable: the file is on another machine, or may still be written there. In that case
+                this is an old copy, which does not end where the log does.
+            OSError, NotFound.
         """
         path, place, here = self.data_path(log_id, segment), segment.place, self.place()
         if place is None:  # prepared, but never opened
@@ -98,7 +102,10 @@ class BufferDirectory:
         return path
 
     def check_file_system(self) -> str:
-        """Its type, if files can be written here. Raises: InvalidRequest."""
+        """Return the file system's type.
+
+        Raises: InvalidRequest: it cannot hold ``file`` segments.
+        """
         kind = file_system_of(self.path)
         if kind not in LOCAL_FILE_SYSTEMS:
             raise InvalidRequest(
@@ -117,11 +124,11 @@ class BufferDirectory:
                 # The directory was written on a machine that has an id, so not on this one.
                 return "unknown"
             return self._stored_id("host-id")
-        # the machine id itself is meant to stay on the machine (machine-id(5))
+        # Hash the machine id, because machine-id(5) says that it must not leave the machine.
         return hashlib.sha256(b"woodpecker host " + machine.encode()).hexdigest()[:32]
 
     def _stored_id(self, name: str) -> str:
-        """An id kept in the directory: whoever links it first has made it."""
+        """Read or create an id file in the directory. The first process to link the file wins."""
         path = self.path / name
         try:
             return path.read_text().strip()
@@ -141,7 +148,7 @@ class BufferDirectory:
         try:
             os.link(fresh, path)
         except FileExistsError:
-            pass  # another process was faster: its id counts
+            pass  # another process was faster, so use its id
         finally:
             fresh.unlink()
         sync_directory(self.path)

@@ -1,4 +1,4 @@
-"""Reader of one ``file`` segment on this host: OPEN up to what its writer published, CLOSED up to E."""
+"""Reads a local ``file`` segment: an OPEN one as far as it is published, a CLOSED one to its end E."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ T = TypeVar("T")
 
 
 class FileSource:
-    """See the port, ``BlockSource``. Files are opened at first use and kept open until ``close``."""
+    """The ``BlockSource`` for a file.
+
+    Files are opened on first use and stay open until ``close``.
+    """
 
     def __init__(
         self, ref: SegmentRef, directory: BufferDirectory, index: Index, lane: Lane,
@@ -42,7 +45,8 @@ class FileSource:
         self._identity = identity_of(ref.log_id, ref.segment)
         self._file: DataFile | None = None
         self._side: SideFile | None = None
-        self._end: Position | None = None  # of a file whose writer ended with its machine
+        # Found by a scan, if the file was written during another boot.
+        self._end: Position | None = None
         self._resume: Position | None = None  # where the last iteration ended
         self._is_closed = False
 
@@ -61,12 +65,12 @@ class FileSource:
                     self._resume = place
                     return
                 expect_bytes = found[-1].header.size_bytes
-                reading = self._read(place, expect_bytes)  # while these are looked at
+                reading = self._read(place, expect_bytes)  # prefetch while the caller handles these
                 for block in found:
                     yield block
         finally:
             if not reading.cancel() and not reading.cancelled():
-                reading.exception()  # of blocks nobody waits for any more
+                reading.exception()  # keep asyncio from logging the error of an unused prefetch
 
     def _read(
         self, place: Position, expect_bytes: int
@@ -131,7 +135,7 @@ class FileSource:
             await self._lane.start(self._release)
 
     def _release(self) -> None:
-        """On the lane, behind every read."""
+        """Close the files. This runs on the lane, after all reads."""
         if self._file is not None:
             self._file.close()
         if self._side is not None:
@@ -152,7 +156,7 @@ class FileSource:
         return Walk(self._file, self._identity, self._index)
 
     def _find(self, seq: int) -> Position:
-        """Where the first block is that ends behind ``seq``, or is empty and lies at it."""
+        """Find the first block that ends after ``seq``, or that is empty and starts at it."""
         if self._resume is not None and self._resume.seq == seq:
             return self._resume
         near = self._index.before_seq(seq) or self._hinted(seq) or self._first
@@ -164,7 +168,7 @@ class FileSource:
         return place
 
     def _hinted(self, seq: int) -> Position | None:
-        """The writer's hint, if it is a place below ``seq``: saves the walk to it."""
+        """Return the position in the writer's hint if it is below ``seq``, to shorten the search."""
         hint = self._side.hint() if self._side is not None else None
         if hint is None or hint.position.seq >= seq or not self._bound().allows(hint.position):
             return None
@@ -190,7 +194,7 @@ class FileSource:
         return header.base_seq + inside if inside < block.count else next_seq
 
     async def _opened(self) -> None:
-        """Have the files open. Raises: as ``blocks``."""
+        """Make sure that the files are open. Raises: as ``blocks``."""
         if self._file is None or self._is_closed:
             await self._start(lambda: None)
 
@@ -232,7 +236,10 @@ class FileSource:
         self._file = file
 
     def _open_side(self, path: Path, owner: SideFileOwner, *, is_needed: bool) -> SideFile | None:
-        """The side file: a must while its writer may live, a help (its hint) later."""
+        """Open the side file.
+
+        It is required while its writer may be alive, and later only provides a hint.
+        """
         try:
             side = SideFile.open(path, owner, read_only=self._read_only)
         except PermissionError:

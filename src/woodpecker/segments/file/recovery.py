@@ -1,13 +1,15 @@
-"""Taking a ``file`` segment over: fence its writer, find its end, be sure it is on the disk.
+"""Takes over a ``file`` segment: fences its writer, finds its end, and makes it durable.
 
-Runs in a thread. ``core/file_rules.py`` decides; this reads.
+This runs in a thread and does the I/O. ``core/file_rules.py`` makes the decisions.
 
-- [L15] The scan reads past the page cache, and then syncs. (After a failed sync the cache holds pages that the disk
-  does not: the next power failure would take them away.)
-- [L16] What was published in this boot is never cut: a scan that ends below it is ``Corrupt``.
+- [L15] The scan bypasses the page cache, and then syncs. After a failed sync, the cache holds pages
+  that are not on the disk, and the next power failure would lose them.
+- [L16] Data that was published during this boot is never cut off. A scan that ends before it raises
+  ``Corrupt``.
 
-The closing CAS names the original file; nothing is copied. All that a stopped writer can still do to it lies above
-E, or writes the same bytes again. Sealing in place changes the file, and so needs its lock.
+The closing CAS refers to the original file, and nothing is copied. A paused writer can only write
+past the end E, or write the same bytes again. Sealing in place changes the file, so it needs the
+file's lock.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ def identity_of(log_id: str, segment: Segment) -> Identity:
 
 @dataclass(slots=True, kw_only=True)
 class Scan:
-    """Reads blocks one after another from ``position`` and adds up what they are."""
+    """Reads consecutive blocks from ``position``, and collects their sizes, times and facts."""
 
     file: DataFile
     identity: Identity
@@ -71,7 +73,10 @@ class Scan:
         self.window = Window(self.file)
 
     def run(self, *, accept_loss: bool) -> None:
-        """Advance to the end of the file. Raises: OSError; Corrupt: to end there would be a loss."""
+        """Advance to the last valid block's end.
+
+        Raises: OSError. Corrupt: ending there would lose data.
+        """
         while True:
             header, block = self._read()
             match judge(self.identity, self.position, header, is_sound=block is not None):
@@ -86,7 +91,7 @@ class Scan:
                     return
 
     def _read(self) -> tuple[BlockHeader | None, Block | None]:
-        """Header and block at the position, each None if it is not sound."""
+        """Return the header and the block at the position. Each is None if it is invalid."""
         at, where = self.position.offset, self._where(self.position.offset)
         unit = self.window.view(at, UNIT_BYTES)
         if unit[: len(MAGIC)] != MAGIC:
@@ -112,7 +117,7 @@ class Scan:
         self.position = self.position.after(header)
 
     def _look_behind(self) -> None:
-        """Refuse to cut if a later block of this writer stands anywhere behind the position."""
+        """Raise Corrupt if a later block of this writer exists anywhere after the position."""
         bad = self.position.offset
         for offset in _data_from(self.file, bad + UNIT_BYTES):
             chunk = self.window.view(offset, 1 << 20)
@@ -124,7 +129,7 @@ class Scan:
                 at = _find_magic(chunk, at + UNIT_BYTES)
 
     def cut_short(self) -> Corrupt:
-        """The writer told readers and callers of more than what is there."""
+        """Build the error for a file that holds less than its writer had published."""
         return self._damage(self.position.offset, "is damaged or gone, but was published before")
 
     def _damage(self, offset: int, how: str = _FOLLOWED) -> Corrupt:
@@ -182,7 +187,7 @@ def recover(
     """Fence, scan, sync, as the plan of ``core/file_rules`` says.
 
     Args:
-        accept_loss: end at the first block that is not there, whatever stands behind it.
+        accept_loss: end at the first block that is missing or damaged, whatever follows it.
     Raises: OSError (FileNotFoundError: the data file is missing); Unavailable; Corrupt.
     """
     assert segment.place is not None
@@ -242,10 +247,11 @@ def _carry_out(
                 side.fence()
             case Act.BARRIER if side is not None:
                 side.barrier()
-                published = side.published_bytes  # of this boot: other plans have no barrier
+                # This value is from the current boot, because no other plan has a barrier.
+                published = side.published_bytes
             case Act.SCAN:
                 file.drop_cache()
-                # what is to be salvaged may be damaged in the prefix, too
+                # A salvage ignores the hint, because the prefix may be damaged too.
                 hint = side.hint() if side is not None and not accept_loss else None
                 scan = _start(log_id, segment, file, hint)
                 scan.run(accept_loss=accept_loss)
@@ -258,7 +264,7 @@ def _carry_out(
 
 
 def _start(log_id: str, segment: Segment, file: DataFile, hint: Hint | None) -> Scan:
-    """A scan from the hint if it is a good one, else from the beginning."""
+    """Start a scan at the hint if that is valid, and otherwise at the start of the file."""
     identity = identity_of(log_id, segment)
     if hint is None or not _holds(hint, identity, file):
         return Scan(file=file, identity=identity, position=first_position(segment))
@@ -273,7 +279,7 @@ def _start(log_id: str, segment: Segment, file: DataFile, hint: Hint | None) -> 
 
 
 def _holds(hint: Hint, identity: Identity, file: DataFile) -> bool:
-    """Whether the prefix may be skipped: its last block is there, and the register needs none of it."""
+    """Whether the prefix can be skipped: its last block is intact, and it has no register facts."""
     end = hint.position
     if end.offset > padded(file.size) or hint.last_offset >= end.offset:
         return False
@@ -293,9 +299,9 @@ def _holds(hint: Hint, identity: Identity, file: DataFile) -> bool:
 
 
 def end_of_dead(log_id: str, segment: Segment, file: DataFile, side: SideFile | None) -> Position:
-    """Where a take-over would end the file of a writer that ended with its machine; for readers.
+    """Find for a reader where a takeover would end a file that was written during another boot.
 
-    Raises: OSError; Corrupt: to end there would be a loss.
+    Raises: OSError. Corrupt: ending there would lose data.
     """
     file.drop_cache()
     scan = _start(log_id, segment, file, side.hint() if side is not None else None)
@@ -305,7 +311,7 @@ def end_of_dead(log_id: str, segment: Segment, file: DataFile, side: SideFile | 
 
 
 def fence_lost(log_id: str, segment: Segment, *, side_path: Path, boot: str) -> None:
-    """Fence the writer of a data file that is gone: it may still hold it, without a name.
+    """Fence the writer of a missing data file, which may still have the unlinked file open.
 
     Raises: OSError; Unavailable.
     """

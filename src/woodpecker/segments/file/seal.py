@@ -1,7 +1,8 @@
-"""Sealing in place: the file of a CLOSED segment becomes the sealed object, by a second name.
+"""Seals in place, by hard-linking a CLOSED segment's file as the sealed object.
 
-Only with the lock (a stopped writer of the segment would hold it), and only as long as the file has
-one name: what has been linked once is a sealed object, and nobody writes to it any more.
+This needs the file's lock, which a paused writer of the segment would still hold. The file must
+also have only one link, because a file that was linked is a sealed object and must never be written
+again.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ from woodpecker.host.syncs import sync_file
 
 
 def seal(path: Path, target: Path, tail: bytes, at: int) -> bool:
-    """Cut the file at byte ``at``, append ``tail``, sync, link; False: not possible here.
+    """Truncate the file at ``at``, append ``tail``, sync and link it.
+
+    Return False if that is not possible here.
 
     Idempotent; a crash on the way leaves a readable segment.
     Raises: OSError (FileNotFoundError: dropped), Corrupt: blocks are missing.

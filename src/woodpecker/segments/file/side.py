@@ -1,13 +1,13 @@
-"""The side file of a segment: one mapped page shared by its writer, taker-overs and readers.
+"""A segment's side file: one mapped page shared by its writer, its readers and any takeover.
 
-    0     header: whose it is; written once, durable before the segment is opened
+    0     header: its owner; written once, durable before the segment is opened
     512   words of 8 bytes: fence, published bytes, published seq, interest
     1024  two slots for the verified-prefix hint, written in turn, each with a CRC
     2048  a byte that is written to wake readers (a store to a mapping raises no file event)
 
 Words are set by aligned 8-byte stores through ``memoryview.cast("Q")``: ``struct.pack_into`` would
-tear. They live as long as the boot; under another boot id they mean nothing. A taker-over never
-creates a side file: the writer would go on looking at the old one.
+tear. They are valid only during one boot, and mean nothing under another boot id. A takeover never
+creates a side file, because the writer would keep checking the old one.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _FENCE, _PUBLISHED_BYTES, _PUBLISHED_SEQ, _INTEREST = range(4)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SideFileOwner:
-    """Whose side file it is; all but ``pid`` must match."""
+    """The owner of a side file. All fields except ``pid`` must match."""
 
     log_id: str
     segment_id: int
@@ -46,9 +46,9 @@ class SideFileOwner:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hint:
-    """A prefix of the file that was synced: recovery starts behind it. Void if it does not fit."""
+    """A synced prefix of the file, which recovery can skip. It is ignored if it does not match."""
 
-    position: Position  # behind the prefix
+    position: Position  # the end of the prefix
     last_offset: int  # where its last block starts
     bytes: int  # of its blocks, without padding
     first_timestamp_us: int
@@ -75,7 +75,7 @@ class SideFile:
 
     @classmethod
     def create(cls, path: Path, owner: SideFileOwner) -> SideFile:
-        """Make it; it is durable once its directory is synced too. Raises: OSError."""
+        """Create the file. It is durable once its directory is synced too. Raises: OSError."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
         fit_in(fd, path.parent)
         try:
@@ -85,14 +85,14 @@ class SideFile:
             return cls(fd, path, owner)
         except BaseException:
             os.close(fd)
-            path.unlink()  # whoever tries again makes a new one
+            path.unlink()  # a retry creates a new one
             raise
 
     @classmethod
     def open(
         cls, path: Path, expected: SideFileOwner, *, read_only: bool = False
     ) -> SideFile | None:
-        """Open it; None if it is not the one made with the segment. Raises: OSError."""
+        """Open the file, or return None if it was not created with the segment. Raises: OSError."""
         fd = os.open(path, (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC)
         try:
             owner = _parse_header(os.pread(fd, PAGE_BYTES, 0))
@@ -112,13 +112,13 @@ class SideFile:
         self._words[_FENCE] = 1
 
     def barrier(self) -> None:
-        """Have the words seen everywhere, and the page on disk. Raises: OSError."""
+        """Make the words visible to all processes, and the page durable. Raises: OSError."""
         sync_file(self._fd)
 
     def publish(self, end_bytes: int, end_seq: int) -> None:
         """Show readers everything up to ``end_bytes`` of the data file."""
         self._words[_PUBLISHED_BYTES] = end_bytes
-        self._words[_PUBLISHED_SEQ] = end_seq  # never ahead of the bytes; readers decide by those
+        self._words[_PUBLISHED_SEQ] = end_seq  # written second, because readers rely on the bytes
 
     @property
     def published_bytes(self) -> int:
@@ -131,7 +131,7 @@ class SideFile:
         return self._words[_PUBLISHED_SEQ]
 
     def ask_to_be_woken(self) -> None:
-        """A reader is about to wait."""
+        """Record that a reader is about to wait."""
         self._words[_INTEREST] = 1
 
     @property
@@ -146,7 +146,7 @@ class SideFile:
             os.pwrite(self._fd, b"\1", _WAKE_AT)
 
     def write_hint(self, hint: Hint) -> None:
-        """Keep the hint; the data below it is synced. Raises: OSError."""
+        """Store a hint. The data that it covers must be synced. Raises: OSError."""
         at = hint.position
         body = _HINT.pack(
             at.offset, hint.last_offset, at.block, at.seq, at.digest,
@@ -158,7 +158,7 @@ class SideFile:
         sync_file(self._fd, data_only=True)
 
     def hint(self) -> Hint | None:
-        """The hint that reaches farthest, if any is whole."""
+        """Return the intact hint that covers the most data, if there is one."""
         found = [hint for slot in (0, 1) if (hint := self._read_hint(slot)) is not None]
         return max(found, key=lambda hint: hint.position.offset, default=None)
 

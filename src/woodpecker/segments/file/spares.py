@@ -1,9 +1,11 @@
-"""Files of finished segments that wait for the next segment of their log; ``core/spares.py`` has the rules.
+"""Keeps the files of finished segments for reuse by their log. ``core/spares.py`` has the rules.
 
-A spare is named like a file that an overtaken writer left behind, ``<segment>-spare.seg``. So if this process
+A spare is named like a file that an overtaken writer left behind, ``<segment>-spare.seg``. So if
+this process
 dies, the sweep of any version deletes it, and so does the deletion of the log.
 
-A writer that closes its file gives it the extended attribute ``user.woodpecker.plain`` unless a payload imitates a
+A writer that closes its file gives it the extended attribute ``user.woodpecker.plain`` unless a
+payload imitates a
 block. Only such files are kept.
 """
 
@@ -32,7 +34,7 @@ def imitates_a_block(units: memoryview) -> bool:
 
 
 def allow_as_spare(file: DataFile) -> None:
-    """The file is complete, and no payload in it imitates a block."""
+    """Mark a file as reusable. It must be complete, and no payload in it may imitate a block."""
     with suppress(OSError):
         add_tag(file.fd, _PLAIN)
 
@@ -44,7 +46,10 @@ class _Spare(NamedTuple):
 
 
 class Spares:
-    """The spares of one process; a log is known by its directory. Everything blocks: call it from a thread."""
+    """The spare files of one process, by log directory.
+
+    The methods block, so call them in a thread.
+    """
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
         self._now_ms = now_ms
@@ -60,11 +65,11 @@ class Spares:
 
     @property
     def count(self) -> int:
-        """How many files wait."""
+        """The number of spare files."""
         return len(self._kept)
 
     def offer(self, path: Path, log: Path, segment_id: int) -> None:
-        """Move a file away that is about to be deleted, if its log may soon need one."""
+        """Keep a file that is about to be deleted, if its log may soon need one."""
         with self._lock, suppress(OSError):
             if log not in self._asked_ms or not has_tag(path, _PLAIN):
                 return
@@ -81,7 +86,10 @@ class Spares:
                 self._kept.append(_Spare(moved, found.st_size, self._now_ms()))
 
     def take(self, path: Path) -> DataFile | None:
-        """A spare of the log under the new name ``path``; None: it has none. Raises: OSError."""
+        """Rename one of the log's spares to ``path`` and open it, or return None.
+
+        Raises: OSError.
+        """
         with self._lock:
             self._asked_ms[path.parent] = self._now_ms()
             waiting = self._of(path.parent)
@@ -99,7 +107,7 @@ class Spares:
         return file
 
     def expire(self, age_ms: float) -> None:
-        """Delete the spares, and forget the logs, that have waited for so long."""
+        """Delete the spares and forget the logs that have been unused for ``age_ms``."""
         with self._lock:
             before_ms = self._now_ms() - age_ms
             old = [spare for spare in self._kept if spare.since_ms <= before_ms]

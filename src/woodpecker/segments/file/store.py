@@ -1,7 +1,8 @@
-"""Kind ``file``: the open part of a segment is one append-only file on a local file system.
+"""The store for kind ``file``, in which an unsealed segment is one local append-only file.
 
-Acknowledged means synced to that disk. The rules are in ``core/file_rules``,
-the layout of the directory in ``file_place``, of the side file in ``file_side``.
+A block is acknowledged once it is synced to that disk.
+``core/file_rules.py`` has the rules, ``place.py`` the layout of the directory, and ``side.py`` that
+of the side file.
 """
 
 from __future__ import annotations
@@ -40,15 +41,15 @@ from woodpecker.storage.base import ObjectStore
 
 T = TypeVar("T")
 
-_WRITING_THREADS = 4  # so many logs may wait for the disk at once; more only queue there
-_OTHER_THREADS = 4  # opening, reading, recovering: kept apart, so that writes never wait for those
+_WRITING_THREADS = 4  # concurrent disk writes; more would only queue in the disk
+_OTHER_THREADS = 4  # for opening, reading and recovery, so that writes never wait for those
 
 
 NOTHING_FOUND = Recovered(end=None, bytes=0, first_timestamp_us=0, last_timestamp_us=0, facts=())
 
 
 class FileSegments:
-    """Segments in one buffer directory. See the port, ``SegmentStore``. Used from one event loop."""
+    """The ``SegmentStore`` for one buffer directory. Use it on one event loop."""
 
     kind = Kind.FILE
     finds_leftovers = True
@@ -112,14 +113,18 @@ class FileSegments:
         return False
 
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
-        """Nothing fences by name here: a sleeping writer looks at the mapping it holds."""
+        """Delete the segment's files. A paused writer stays fenced through its memory mapping."""
         self._check_writable()
         await self._run(lambda: self._drop(ref, keep_directory=keep_fence))
 
     async def seal_in_place(
         self, ref: SegmentRef, tail: bytes, at: int, objects: ObjectStore, key: str
     ) -> bool:
-        """See the port. False: a stopped writer holds the file, or ``key`` lies elsewhere or is taken."""
+        """Link the file as the sealed object.
+
+        Return False if a paused writer holds the file, or if ``key`` is on another file system or
+        already exists.
+        """
         self._check_writable()
         target = objects.local_path(key)
         if target is None:
@@ -131,7 +136,7 @@ class FileSegments:
         await self._run(lambda: self._spares.offer(path, log, ref.segment.id))
 
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
-        """See the port: attempts that never opened their segment leave files that no manifest names."""
+        """List the log's files, including those of segments that were prepared but never opened."""
         return await self._run(lambda: self._held(log_id))
 
     async def logs(self) -> Sequence[str]:
@@ -165,7 +170,7 @@ class FileSegments:
             ) from None
         fit_in(file.fd, data_path.parent)
         try:
-            # the lock comes first: from here on a taker-over finds that a writer may live
+            # Lock first, so that from now on a takeover sees that a writer may be alive.
             assert try_lock(file.fd)
             side = SideFile.create(side_path, owner_of(log_id, segment, place.boot))
         except BaseException:
@@ -175,7 +180,7 @@ class FileSegments:
         return place, self._equip(log_id, segment, file, side)
 
     def _equip(self, log_id: str, segment: Segment, file: DataFile, side: SideFile) -> Appender:
-        """Room and zeros for the first blocks, and all of it durable."""
+        """Allocate and zero the space for the first blocks, and make it durable."""
         start, index = first_position(segment), self._index(log_id, segment)
         appender = Appender(file, side, start, index, self._buffers, self._writing)
         try:
@@ -221,7 +226,7 @@ class FileSegments:
 
     def _drop(self, ref: SegmentRef, *, keep_directory: bool) -> None:
         data_path = self._data_path(ref)
-        # A sweep and a deletion know no end: what they find has to go.
+        # A sweep or a deletion passes a segment without an end, whose file must not be reused.
         if keep_directory and ref.segment.end is not None:
             self._spares.offer(data_path, data_path.parent, ref.segment.id)
         for path in (data_path, self._directory.side_path(ref.log_id, ref.segment)):
@@ -255,7 +260,7 @@ class FileSegments:
     # ------------------------------------------------------------------ helpers
 
     def _expire_spares(self) -> None:
-        """Now and then, for as long as there are any or may be."""
+        """Expire old spares periodically, for as long as any exist or may appear."""
         self._expiry = None
         if not self._spares.is_empty:
             self._others.put(lambda: self._spares.expire(KEEP_MS))
@@ -263,7 +268,7 @@ class FileSegments:
             self._expiry = loop.call_later(KEEP_MS / 4000, self._expire_spares)
 
     def _data_path(self, ref: SegmentRef) -> Path:
-        """Raises: Unavailable: it is elsewhere."""
+        """Return the data file's path. Raises: Unavailable: it is on another machine."""
         return self._directory.find(ref.log_id, ref.segment)
 
     def _index(self, log_id: str, segment: Segment) -> Index:

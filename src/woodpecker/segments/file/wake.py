@@ -1,4 +1,4 @@
-"""Waking readers of a file that another process writes: inotify, else looking now and then."""
+"""Wakes the readers of a file that another process writes, with inotify or else by polling."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from woodpecker.runtime.runtime import Runtime
 
 _IN_MODIFY = 0x2
 _EVENT = struct.Struct("iIII")
-_LOOK_MS = 500.0  # a wake may be lost on the way (or the writer be of another kind): look anyway
+_LOOK_MS = 500.0  # poll anyway, because a wakeup may be lost or the writer may be of another kind
 _POLL_MS, _POLL_MOST_MS = 5.0, 20.0
 
 
@@ -37,7 +37,7 @@ class Wakes:
         waiter: asyncio.Future[None] = loop.create_future()
         waiters = self._waiters.setdefault(watch, [])
         waiters.append(waiter)
-        # not a while loop: to return early is allowed, and the caller looks again
+        # No loop is needed, because returning early is allowed and the caller checks again.
         timer = loop.call_later(min(_LOOK_MS, timeout_ms) / 1000, _resolve, [waiter])
         try:
             if not is_due():
@@ -47,7 +47,9 @@ class Wakes:
             self._remove(watch, waiter)
 
     async def poll(self, is_due: Callable[[], bool], timeout_ms: float) -> None:
-        """As ``wait``, for a file that may not be watched or whose writer cannot be asked."""
+        """Like ``wait``, for a file that cannot be watched or whose writer cannot be asked to
+        signal.
+        """
         end_ms = self._runtime.monotonic_ms() + timeout_ms
         delay_ms = _POLL_MS
         while not is_due() and self._runtime.monotonic_ms() < end_ms:

@@ -1,7 +1,7 @@
-"""Walking through a data file: headers only, to find a place; whole verified blocks, to read.
+"""Scans a data file: only the headers to find a position, or whole verified blocks to read.
 
-Runs in threads. What lies below ``Bound`` was acknowledged: anything there that is not the block
-that must be there is damage.
+This runs in threads. Everything below ``Bound`` was acknowledged, so anything there other than the
+expected block is damage.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Bound:
 
 
 class Walk:
-    """Places and headers of one file, in order."""
+    """Iterates over the blocks of one file in order."""
 
     def __init__(self, file: DataFile, identity: Identity, index: Index) -> None:
         self._file = file
@@ -43,7 +43,7 @@ class Walk:
         self._index = index
 
     def headers(self, start: Position, bound: Bound) -> Iterator[tuple[Position, BlockHeader]]:
-        """Place and header of each block from ``start`` on. Raises: OSError, Corrupt."""
+        """Yield each block's position and header from ``start`` on. Raises: OSError, Corrupt."""
         window = Window(self._file, ahead_bytes=_STEP_BYTES)
         place = start
         while bound.allows(place):
@@ -52,7 +52,7 @@ class Walk:
             place = place.after(header)
 
     def check(self, place: Position, view: memoryview) -> BlockHeader:
-        """The header that must be at ``place``. Raises: Corrupt: it is not."""
+        """Parse the header at ``place``. Raises: Corrupt: it is not the expected one."""
         where = f"{self._file.path}@{place.offset}"
         header = parse_header(view, where=where)
         if not self._identity.owns(header) or not place.is_followed_by(header):
@@ -64,7 +64,9 @@ class Walk:
         return header
 
     def verified(self, start: Position, bound: Bound) -> Iterator[tuple[BlockHeader, memoryview]]:
-        """Each block from ``start`` on, verified, with its padding; a view is good until the next.
+        """Yield each verified block from ``start`` on, with its padding.
+
+        A view is valid only until the next one is yielded.
 
         Raises: OSError, Corrupt.
         """
@@ -80,9 +82,11 @@ class Walk:
     def read(
         self, place: Position, bound: Bound, expect_bytes: int
     ) -> tuple[list[Block], Position]:
-        """Some whole verified blocks from ``place`` on, in a buffer of their own; and the place after.
+        """Read verified blocks from ``place`` into a new buffer, and return them and the next
+        position.
 
-        ``expect_bytes``: size of the next block, if a guess is at hand: saves a second read.
+        ``expect_bytes`` is an optional guess of the next block's size, which saves a second read.
+
         Raises: OSError, Corrupt.
         """
         if not bound.allows(place):
@@ -106,7 +110,7 @@ class Walk:
             place = place.after(header)
             at += padded(header.size_bytes)
         if not blocks:
-            self.check(place, buffer[:got])  # too short for a header: says so
+            self.check(place, buffer[:got])  # this raises, because a whole header is missing
         return blocks, place
 
     def _block(self, place: Position, header: BlockHeader, view: memoryview) -> Block:

@@ -1,1 +1,1 @@
-"""Segments in an object store: one object a block."""
+"""Segments in an object store, with one object per block."""

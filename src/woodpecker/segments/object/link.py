@@ -14,7 +14,7 @@ from woodpecker.storage.base import Buffer, ObjectStore
 
 
 class BucketLink:
-    """The way from a log's writer to its bucket. It outlives segments, so a roll forgets nothing."""
+    """A writer's link to its bucket. It outlives segments, so its measurements survive a roll."""
 
     def __init__(self, objects: ObjectStore, runtime: Runtime) -> None:
         self.window = Window(most_slots=MOST_WRITING_SLOTS)

@@ -1,7 +1,7 @@
-"""Reader of a segment of kind ``object`` while it is OPEN or CLOSED: only the contiguous prefix counts.
+"""Reads an OPEN or CLOSED ``object`` segment, of which only the contiguous prefix is valid.
 
-A mark, or a missing block, is never an answer by itself: reading stops there and the caller reads the
-manifest. In the writer's own process the newest blocks come from memory (``tail.py``).
+An end mark or a missing block proves nothing by itself. Reading stops there, and the caller checks
+the manifest. In the writer's own process, the newest blocks come from memory (``tail.py``).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ObjectSource(ReadsAhead):
         self._find_tail = find_tail
         self._last_tail: ObjectTail | None = None
         self._end = ref.segment.end
-        self._next = 0  # where the last reading stopped: block number
+        self._next = 0  # the block number at which the last read stopped
         self._next_seq = ref.segment.base_seq
         self._seen = 0  # blocks that ``visible_end`` has counted already
 
@@ -58,7 +58,7 @@ class ObjectSource(ReadsAhead):
         return tail if tail is not None and not tail.is_closed else None
 
     async def blocks(self, seq: int) -> AsyncIterator[Block]:
-        """See the port."""
+        """Yield the visible blocks from the one that holds ``seq``."""
         first = await self._locate(seq)
         count = await self._count(first)
         loads = (
@@ -76,7 +76,7 @@ class ObjectSource(ReadsAhead):
                 yield block
 
     async def check_rest(self) -> None:
-        """See the port: behind E stands a mark (or, after a salvage, whatever stopped the walk)."""
+        """Check that the end E is followed by a mark or, after a salvage, by any other object."""
         if self._end is None:
             return
         key = self._key(self._end.block + 1)
@@ -94,7 +94,7 @@ class ObjectSource(ReadsAhead):
                 raise Corrupt(f"{where}: the end mark of another segment is here", where=where)
 
     async def visible_end(self) -> int:
-        """See the port."""
+        """Return the seq after the last visible entry."""
         if self._end is not None:
             return self._end.seq
         tail = self._tail
@@ -107,7 +107,7 @@ class ObjectSource(ReadsAhead):
         return header.end_seq if header is not None else self._next_seq
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
-        """See the port. Without a writer in this process: looks at the next key, ever more rarely."""
+        """Wait for a writer in this process, or else poll the next key at growing intervals."""
         until = self._runtime.monotonic_ms() + timeout_ms
         pause = FIRST_LOOK_MS
         while self._runtime.monotonic_ms() < until:
@@ -117,7 +117,7 @@ class ObjectSource(ReadsAhead):
                 return
             info = await self._objects.head(self._key(max(self._next, self._seen)))
             if info is not None and not endmark.is_mark_size(info.size):
-                return  # behind a mark nothing comes: then it is for the manifest to move
+                return  # only a block counts, because after a mark only the manifest can change
             await self._runtime.sleep_ms(min(pause, until - self._runtime.monotonic_ms()))
             pause = min(pause * 1.5, LAST_LOOK_MS)
 
@@ -131,7 +131,7 @@ class ObjectSource(ReadsAhead):
             return
 
     async def seq_at(self, timestamp_us: int) -> int:
-        """See the port: by bisection over block headers, then inside the block."""
+        """Find a timestamp by bisecting the blocks, and then searching inside the block."""
         # An end taken after the search could lie beyond entries that the search has not seen.
         end = await self.visible_end()
         low, high = 0, await self._count(0)
@@ -158,7 +158,10 @@ class ObjectSource(ReadsAhead):
     # --- finding blocks ---
 
     async def _locate(self, seq: int) -> int:
-        """Number of the block holding ``seq``; of zero-entry blocks before it, the first after it."""
+        """Return the number of the block that holds ``seq``.
+
+        A search skips empty blocks before it.
+        """
         if seq == self._next_seq:
             return self._next
         if seq <= self._ref.segment.base_seq:
@@ -174,7 +177,7 @@ class ObjectSource(ReadsAhead):
         return low
 
     async def _count(self, known: int) -> int:
-        """Blocks of the contiguous prefix, of which [0, known) are known to exist."""
+        """Count the blocks of the contiguous prefix, given that [0, known) exist."""
         if self._end is not None:
             return self._end.block + 1
         tail = self._tail

@@ -62,7 +62,7 @@ class ObjectSegments:
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
     ) -> tuple[FilePlace | None, ObjectSegmentWriter]:
-        """Nothing needs to exist before the first block; the store is probed once.
+        """Probe the store once and return a writer. Nothing is created before the first block.
 
         Raises: InvalidRequest: the store ignores create-if-absent, so that it cannot fence.
         """
@@ -99,12 +99,12 @@ class ObjectSegments:
         return await self._describe(ref, count)
 
     async def salvage(self, ref: SegmentRef, *, token: str) -> Recovered:
-        """Blocks from the beginning up to the first that fails its checks; a mark stops the writer."""
+        """Fence the writer with a mark, and keep the blocks before the first invalid one."""
         try:
             count = await _Walker(self._objects, self._runtime, ref, token).run()
         except (
             Corrupt
-        ):  # a strange object stands where the mark should be: it stops a writer as well
+        ):  # an invalid object is where the mark should be, and fences a writer just as well
             count = 1 << 40
         source, blocks = self.source(ref), 0
         try:
@@ -132,7 +132,10 @@ class ObjectSegments:
         )
 
     async def _facts(self, ref: SegmentRef, count: int) -> list[BlockFacts]:
-        """Register facts of blocks [0, count), in order; only headers of blocks without any are read."""
+        """Read the register facts of blocks [0, count) in order.
+
+        Of a block without facts, only the header is read.
+        """
 
         async def one(number: int) -> BlockFacts | None:
             if not (await self._read_header(ref, number)).has_facts:
@@ -183,7 +186,7 @@ class ObjectSegments:
     async def seal_in_place(
         self, ref: SegmentRef, tail: bytes, at: int, objects: ObjectStore, key: str
     ) -> bool:
-        """Never possible: blocks are objects of their own."""
+        """Return False, because the blocks are separate objects."""
         return False
 
     async def reclaim(self, ref: SegmentRef, path: Path) -> None:
@@ -194,7 +197,7 @@ class ObjectSegments:
         return False
 
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
-        """Delete block objects; end marks, told by their size, only without ``keep_fence``."""
+        """Delete the blocks. End marks, recognized by their size, stay if ``keep_fence`` is set."""
         prefix = keys.segment_prefix(ref.log_id, ref.segment.id)
         async for page in self._objects.list(prefix):
             doomed = [
@@ -204,7 +207,7 @@ class ObjectSegments:
                 await self._objects.delete(doomed)
 
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
-        """None: blocks are found by listing the object store."""
+        """Return nothing, because blocks are found by listing the object store."""
         return ()
 
     async def close(self) -> None:
@@ -223,7 +226,7 @@ class _Walker:
         self._backoff = Backoff(runtime)
 
     async def run(self) -> int:
-        """Number of blocks of the segment; a mark stands at that number."""
+        """Return the segment's block count, which is also the number of its end mark."""
         walk, effect = fence_walk.step(fence_walk.Walk(), await self._list(0))
         while not isinstance(effect, fence_walk.Ended):
             walk, effect = fence_walk.step(walk, await self._carry_out(effect))
@@ -267,7 +270,7 @@ class _Walker:
         return fence_walk.Created()
 
     async def _look(self, number: int) -> fence_walk.Looked:
-        """What is at ``number``; the first bytes tell, not the size."""
+        """Find out what is stored at ``number``, by parsing its first bytes and not by size alone."""
         key = self._key(number)
         try:
             data, info = await self._objects.get(key, start=0, length=HEADER_BYTES)

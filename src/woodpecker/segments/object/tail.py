@@ -1,4 +1,4 @@
-"""The acknowledged tail of segments that this very process writes: readers need not ask the bucket.
+"""Caches the acknowledged tail of segments written in this process, to spare readers the bucket.
 
 A writer publishes each acknowledged block; the newest are kept, bounded in bytes for all logs
 together. Readers of the same process wait on the tail instead of polling.
@@ -27,14 +27,14 @@ class ObjectTail:
         self._moved = asyncio.Event()
 
     def publish(self, block: PackedBlock) -> None:
-        """The next block is acknowledged."""
+        """Publish the next acknowledged block."""
         self.count += 1
         self.end_seq = block.header.end_seq
         self._tails.keep((*self.key, block.header.number), block.buffer)
         self._wake()
 
     def close(self) -> None:
-        """The writer is gone; the manifest tells what follows."""
+        """Record that the writer is gone, so that readers turn to the manifest."""
         self.is_closed = True
         self._tails.forget(self)
         self._wake()
@@ -83,6 +83,6 @@ class Tails:
         return self._recent.get(key)
 
     def forget(self, tail: ObjectTail) -> None:
-        """The tail's writer is gone; a newer tail of the same segment is left alone."""
+        """Remove a tail whose writer is gone, but leave a newer tail of the same segment."""
         if self._open.get(tail.key) is tail:
             del self._open[tail.key]

@@ -14,17 +14,18 @@ class Nodes(Protocol):
     async def choose(
         self, manifest: Manifest, *, avoid: AbstractSet[str] = frozenset()
     ) -> Ensemble:
-        """Nodes for the next segment of a log, by its options; fewer (2 of 2) where no more live.
+        """Choose the nodes for a log's next segment by its options, or 2 of 2 if no more are alive.
 
         Args:
-            avoid: nodes that just failed this writer; taken only if there is no other way.
-        Raises: Unavailable: fewer than two nodes can be used now; says which and why.
+            avoid: nodes that just failed for this writer. They are used only as a last resort.
+        Raises: Unavailable: fewer than two nodes are usable now. The message says which and why.
         """
 
     async def address(self, member: Member) -> str:
-        """``host:port`` of the member now; of a past incarnation, too, for which its node still speaks.
+        """Return a replica's current ``host:port``, also for a past incarnation that its node
+        serves.
 
-        Raises: Unavailable: not known, or not up; with ``retryable`` False if what it held is gone.
+        Raises: Unavailable: it is unknown or down. ``retryable`` is False if its data is gone.
         """
 
     def zone_of(self, node: str) -> str:
@@ -34,10 +35,10 @@ class Nodes(Protocol):
         """Whether a better ensemble could be chosen now (a third node came back, one is draining)."""
 
     def failed(self, node: str) -> None:
-        """The node did not answer: placement avoids it for a while."""
+        """Record that the node did not respond, so that placement avoids it for a while."""
 
     def answered(self, node: str, *, pressure: int = 0) -> None:
-        """The node answered; ``pressure`` as in ``Appended``."""
+        """Record that the node responded. ``pressure`` is as in ``Appended``."""
 
     async def close(self) -> None:
         """Stop watching."""

@@ -1,4 +1,4 @@
-"""Asking the members that hold copies of one segment; blocks from them are verified."""
+"""Sends requests to the replicas of one segment, and verifies the blocks that they return."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ MAX_READ_BYTES = 4 << 20
 
 
 class Copies:
-    """The members of one segment, by their index in its ensemble. Any number of tasks of one loop."""
+    """The replicas of one segment, by index in its ensemble.
+
+    Tasks of one event loop may share it.
+    """
 
     def __init__(self, links: Links, ref: SegmentRef) -> None:
         ensemble = ref.segment.ensemble
@@ -43,12 +46,14 @@ class Copies:
     async def ask(
         self, index: int, request: Request, payload: Buffer = b"", *, timeout_ms: int = ASK_MS
     ) -> Answer:
-        """What one member answers.
+        """Send a request to one replica and return its response.
 
         Raises:
-            NotFound: the segment is below the floor there: read the manifest.
-            Unavailable: nobody there; with ``retryable`` False: its copy is gone for ever.
-            Corrupt: it contradicts the manifest. Others: as the node refused.
+            NotFound: the segment is below the node's floor, so reread the manifest.
+            Unavailable: the node is unreachable. If ``retryable`` is False, its copy is gone for
+                good.
+            Corrupt: the replica contradicts the manifest.
+            Any other error with which the node refuses the request.
         """
         answer = await self.peers[index].ask(request, payload, timeout_ms=timeout_ms)
         if isinstance(answer.message, RefusedReply):
@@ -78,7 +83,9 @@ class Copies:
         max_bytes: int = MAX_READ_BYTES,
         facts_only: bool = False,
     ) -> list[Block]:
-        """Verified blocks of one member from number ``first`` on; none: it has none to show.
+        """Read verified blocks from number ``first`` on.
+
+        The list is empty if the replica shows none.
 
         Raises: as ``ask``; Corrupt: they fail their checks.
         """

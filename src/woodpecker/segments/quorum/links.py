@@ -1,7 +1,7 @@
-"""Links to nodes, one for all logs of a client: made when somebody needs it, made again after a break.
+"""Connections to nodes, shared by all logs of a client. They open on demand and reconnect.
 
-Writers hold on to a member (``join``): its link is kept up, and they are told when it comes and goes.
-Everybody else asks (``ask``) and hears soon if the node cannot be reached.
+Writers ``join`` a replica, which keeps its link up and notifies them when it connects or breaks.
+Other callers use ``ask``, which fails quickly if the node is unreachable.
 """
 
 from __future__ import annotations
@@ -29,46 +29,49 @@ from woodpecker.segments.quorum.base import Nodes
 CONNECT_MS = 3_000
 TELL_MS = 5_000
 STEADY_MS = 1_000.0  # a link that broke sooner counts as a failed try
-AWAY_MS = 2_000.0  # a member that cannot be reached for so long is to be replaced
-DOUBT_MS = 30_000.0  # so long after a request without answer others are asked first
-PROBE_MS = 600_000.0  # a node that went away is looked for so long though nobody needs it any more
-PRESSED_MS = 2_000.0  # so long it is believed that a node refuses blocks
+AWAY_MS = 2_000.0  # a replica that is unreachable for this long should be replaced
+DOUBT_MS = 30_000.0  # after an unanswered request, other replicas are preferred for this long
+PROBE_MS = 600_000.0  # keep reconnecting to a node for this long after it was last needed
+PRESSED_MS = 2_000.0  # how long a node's report that it refuses blocks stays valid
 RETIRED = "it has lost records, and accepts no more blocks under its old incarnation"
-HARD = 2  # pressure: it refuses blocks
+HARD = 2  # the pressure at which a node refuses blocks
 
 _BY_CODE = {error.code: error for error in ALL_ERRORS}
 
 
 class User(Protocol):
-    """Who holds on to a member. Called from the loop; must not raise."""
+    """A listener that has joined a replica.
+
+    Its methods run on the event loop and must not raise.
+    """
 
     def linked(self, link: Link) -> None:
-        """There is a link (again)."""
+        """Called when the link is established, also after a break."""
 
     def cut(self) -> None:
-        """The link is gone; requests under way have failed or will."""
+        """Called when the link breaks. Requests in flight have failed or will fail."""
 
     def away(self) -> None:
-        """The link has been gone for ``AWAY_MS``."""
+        """Called when the link has been down for ``AWAY_MS``."""
 
     def gone(self) -> None:
-        """What the member held is gone for ever."""
+        """Called when the replica's data is permanently lost."""
 
     def resume(self) -> None:
-        """The link takes blocks again, after ``stall``."""
+        """Called when the link accepts blocks again after ``stall``."""
 
 
 class Peer:
-    """One member of ensembles as this client reaches it.
+    """This client's connection to one replica, which may belong to many ensembles.
 
     Attributes:
-        link: open, as far as is known; else None.
-        away_ms: since when there is no link, on the runtime's clock. Only while ``link`` is None.
-        trouble: why there is none, or why the last request failed, for people.
-        is_gone: what the member held is gone for ever; nobody tries to reach it any more.
-        is_refused: it does not want us: our credentials, or our version.
-        pressure: as last told with an answer.
-        was_heard: an answer came since the last ``look``.
+        link: the link if it is believed to be open, or else None.
+        away_ms: when the link was lost, on the runtime's clock. Valid only while ``link`` is None.
+        trouble: a message that says why there is no link, or why the last request failed.
+        is_gone: the replica's data is permanently lost, so nobody tries to reconnect.
+        is_refused: the node rejects our credentials or our version.
+        pressure: the disk pressure that the node last reported.
+        was_heard: a response has arrived since the last ``look``.
     """
 
     def __init__(self, links: Links, member: Member) -> None:
@@ -81,21 +84,21 @@ class Peer:
         self.pressure = 0
         self.was_heard = False
         self._links = links
-        self._was_missed = False  # its users know that it is away
+        self._was_missed = False  # its users were told that it is unreachable
         self._pressed_ms = 0.0
         self._needed_ms = 0.0
         self._users: dict[User, None] = {}
         self._stalled: dict[User, None] = {}
         self._doubt_ms = -DOUBT_MS
         self._task: asyncio.Task[None] | None = None
-        self._watching: asyncio.Task[None] | None = None  # the link
-        self._outcome: asyncio.Future[None] | None = None  # of the try that somebody waits for
+        self._watching: asyncio.Task[None] | None = None  # waits for the link to close
+        self._outcome: asyncio.Future[None] | None = None  # the connection attempt being awaited
         self._is_pausing = False
         self._closing = TaskSet(links.runtime)
 
     @property
     def is_usable(self) -> bool:
-        """Whether the member takes blocks now: there is a link, and it is what it was."""
+        """Whether the replica accepts blocks: its link is open and its incarnation is unchanged."""
         link = self.link
         return (
             link is not None
@@ -105,7 +108,7 @@ class Peer:
 
     @property
     def why(self) -> str:
-        """What is the matter with the member, for people."""
+        """A message that describes the replica's problem."""
         is_retired = self.link is not None and self.link.is_open and not self.is_usable
         return f"{self}: {RETIRED if is_retired else self.trouble}"
 
@@ -117,21 +120,21 @@ class Peer:
         self._run()
 
     def leave(self, user: User) -> None:
-        """``user`` needs the link no more. Idempotent."""
+        """Unregister ``user``, which no longer needs the link. Idempotent."""
         self._users.pop(user, None)
         self._stalled.pop(user, None)
 
     @property
     def users(self) -> Iterator[User]:
-        """All who hold on to the member."""
+        """All users that have joined this replica."""
         return iter(list(self._users))
 
     def stall(self, user: User) -> None:
-        """The link has too much to send: ``resume`` is called once it has less."""
+        """Call ``user.resume`` once the link's backlog has shrunk."""
         self._stalled[user] = None
 
     def heard(self, pressure: int) -> None:
-        """An answer came from the node. Called for every block."""
+        """Record a response from the node. This is called for every block."""
         self.was_heard = True
         if pressure != self.pressure:
             self.press(pressure)
@@ -141,24 +144,24 @@ class Peer:
                 user.resume()
 
     def press(self, pressure: int) -> None:
-        """The node said how full its disk is."""
+        """Record the disk pressure that the node reported."""
         self.pressure = pressure
         self._pressed_ms = self._links.runtime.monotonic_ms()
         self._links.nodes.answered(self.member.node, pressure=pressure)
 
     def is_full(self) -> bool:
-        """Whether the node refused blocks just now for want of room."""
+        """Whether the node has recently refused blocks for lack of space."""
         if self.pressure < HARD:
             return False
         return self._links.runtime.monotonic_ms() < self._pressed_ms + PRESSED_MS
 
     def drop(self, link: Link, why: str) -> None:
-        """``link`` is open but the node does not answer: another one is to be made."""
+        """Replace ``link``, which is open although the node does not respond."""
         if self.link is link:
             self._lose(why)
             self._links.nodes.failed(self.member.node)
             if self._watching is not None:
-                self._watching.cancel()  # whatever closing takes, the next link can be made
+                self._watching.cancel()  # reconnect without waiting for the close
         self._closing.spawn(link.close(), f"close link to {self.member.node}")
 
     def is_away(self, now_ms: float) -> bool:
@@ -166,11 +169,16 @@ class Peer:
         return self.link is None and now_ms - self.away_ms >= AWAY_MS
 
     def is_in_doubt(self, now_ms: float) -> bool:
-        """Whether others had better be asked: it is away, or did not answer lately."""
+        """Whether to prefer other replicas, as this one is unreachable or recently failed to
+        respond.
+        """
         return self.is_gone or self.is_away(now_ms) or now_ms - self._doubt_ms < DOUBT_MS
 
     def look(self, now_ms: float) -> None:
-        """Now and then: tell the directory if it was heard, and its users if it is away."""
+        """Report responses to the directory, and a lasting outage to the users.
+
+        Called periodically.
+        """
         if self.was_heard:
             self.was_heard = False
             self._links.nodes.answered(self.member.node, pressure=self.pressure)
@@ -182,7 +190,11 @@ class Peer:
     # --- for everybody ---
 
     async def reach(self) -> Link:
-        """An open link. Raises: Unavailable: not now, and why. InvalidRequest: it refuses us."""
+        """Return an open link.
+
+        Raises: Unavailable: the node is unreachable, with the reason. InvalidRequest: it rejects
+        us.
+        """
         if self.link is not None and self.link.is_open:
             return self.link
         if self.is_gone or self._is_pausing or self._links.is_closed:
@@ -196,9 +208,9 @@ class Peer:
         return self.link
 
     async def ask(self, request: Request, payload: Buffer = b"", *, timeout_ms: int) -> Answer:
-        """The answer to one request; ``RefusedReply`` with a verdict is one like any other.
+        """Send a request and return the response, which may be a ``RefusedReply`` with a verdict.
 
-        Raises: Unavailable: nobody there, no answer in time. Others: as the node refused.
+        Raises: Unavailable: no connection or no response in time. Otherwise the node's own error.
         """
         link = await self.reach()
         try:
@@ -215,7 +227,7 @@ class Peer:
         return answer
 
     def tell(self, name: str) -> asyncio.Future[Answer] | None:
-        """Let the node know that the manifest of log ``name`` has moved, if it can be reached now."""
+        """Notify the node that the manifest of log ``name`` has changed, if it is connected."""
         if self.link is None or not self.link.is_open:
             return None
         future = self.link.send(Tell(name=name), timeout_ms=TELL_MS)
@@ -226,7 +238,7 @@ class Peer:
         return f"node {self.member.node}"
 
     async def close(self) -> None:
-        """Let go of the link."""
+        """Close the link."""
         await cancel_and_wait(self._task, *self._closing)
         if self.link is not None:
             link, self.link = self.link, None
@@ -241,7 +253,7 @@ class Peer:
             self._task = self._links.runtime.spawn(self._keep(), f"link to {self.member.node}")
 
     async def _keep(self) -> None:
-        """Have a link while it is needed; one that is there is kept in any case."""
+        """Reconnect for as long as the link is needed. An open link is always kept."""
         tries = 0
         try:
             while self._is_needed() and not self.is_gone:
@@ -252,7 +264,7 @@ class Peer:
             self._settle()
 
     async def _try_link(self) -> bool:
-        """Connect, and return when the link is gone; False: it never was of use."""
+        """Connect, and return when the link ends. False means that it failed or broke too soon."""
         runtime = self._links.runtime
         began_ms = runtime.monotonic_ms()
         link = await self._connect()
@@ -322,7 +334,7 @@ class Peer:
             user.cut()
 
     def _settle(self) -> None:
-        """A try has come to its end: whoever waited for it looks at what there is."""
+        """Wake the callers that wait for the connection attempt to end."""
         outcome, self._outcome = self._outcome, None
         if outcome is not None:
             outcome.set_result(None)
@@ -339,7 +351,7 @@ class Links:
         self._peers: dict[Member, Peer] = {}
 
     def peer(self, member: Member) -> Peer:
-        """The one peer of a member; nothing is connected yet."""
+        """Return the single peer for a replica, without connecting."""
         peer = self._peers.get(member)
         if peer is None:
             peer = self._peers[member] = Peer(self, member)
@@ -347,7 +359,7 @@ class Links:
 
     @property
     def peers(self) -> Iterator[Peer]:
-        """All there are."""
+        """All peers of this client."""
         return iter(list(self._peers.values()))
 
     def look(self, now_ms: float) -> None:
@@ -356,6 +368,6 @@ class Links:
             peer.look(now_ms)
 
     async def close(self) -> None:
-        """Close all links; those who wait for one are told so."""
+        """Close all links, and fail the callers that wait for one."""
         self.is_closed = True
         await asyncio.gather(*(peer.close() for peer in self._peers.values()))

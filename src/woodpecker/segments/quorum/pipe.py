@@ -15,9 +15,9 @@ from woodpecker.rpc.base import Answer, Link
 from woodpecker.runtime.retry import delay_ms
 from woodpecker.segments.quorum.links import HARD, Peer
 
-PIPE_BYTES = 16 << 20  # on their way to one member, of one segment
-LINK_BYTES = 32 << 20  # that the network has not taken, of all segments: then it is enough
-REPLY_MS = 10_000  # a node that says nothing for so long is taken for dead
+PIPE_BYTES = 16 << 20  # limit on one segment's bytes in flight to one replica
+LINK_BYTES = 32 << 20  # limit on a link's unsent bytes, across all segments
+REPLY_MS = 10_000  # a node that does not respond for this long is considered dead
 
 _STOPS = (ReplicaVerdict.FENCED, ReplicaVerdict.GONE)
 _LOSSES = (ReplicaVerdict.FOREIGN, ReplicaVerdict.RETIRED, ReplicaVerdict.MISMATCH)
@@ -33,29 +33,29 @@ class PipeOwner(Protocol):
         """Block ``number``, if it is still kept."""
 
     def acknowledged(self, pipe: ReplicaPipe, number: int) -> None:
-        """The member has block ``number`` and all before it."""
+        """Record that the replica has block ``number`` and all earlier ones."""
 
     def stopped(self, pipe: ReplicaPipe) -> None:
-        """The member answered FENCED or GONE."""
+        """Handle a FENCED or GONE response from the replica."""
 
     def lose(self, pipe: ReplicaPipe, *, has_forgotten: bool) -> None:
-        """The member takes no more blocks of this segment."""
+        """Give up the replica, which accepts no more blocks of this segment."""
 
     def linked(self, pipe: ReplicaPipe) -> None:
-        """The member can be reached (again)."""
+        """Record that the replica has become reachable."""
 
     def suspect(self) -> None:
-        """A member makes trouble: look whether the segment should go on elsewhere."""
+        """Report a problem with a replica, to check whether the log should roll to other nodes."""
 
     def chance(self) -> float:
-        """Uniform in [0, 1)."""
+        """Return a random number, uniform in [0, 1)."""
 
 
 class ReplicaPipe:
     """Sends a segment's blocks to one replica, in order and without waiting for each response.
 
     After a failure it resends from the first block that the replica has not acknowledged. It
-    implements ``quorum_links.User`` for its peer.
+    implements ``links.User`` for its peer.
     """
 
     __slots__ = (
@@ -75,7 +75,7 @@ class ReplicaPipe:
         # ignored.
         self._round = 0
         self._bytes = 0  # sent in this round and not answered
-        self.told_lac = NO_BLOCK  # the LAC that the member was told last
+        self.told_lac = NO_BLOCK  # the last LAC sent to the replica
         self._tries = 0
 
     # --- sending ---
@@ -91,7 +91,7 @@ class ReplicaPipe:
             return
         if not link.is_open:
             return  # ``cut`` comes soon
-        # answers to what was sent before a refusal may have come after it
+        # Responses to blocks that were sent before a refusal may have arrived after it.
         if self._next <= pipeline.acked[self.index]:
             self._next = pipeline.acked[self.index] + 1
         while self._next <= pipeline.sent and self._bytes < PIPE_BYTES:
@@ -110,14 +110,14 @@ class ReplicaPipe:
             self._next += 1
 
     def tell(self) -> None:
-        """Tell the member the LAC, if no block did."""
+        """Send the LAC to the replica, unless a block has already carried it."""
         link, lac = self.peer.link, self._owner.pipeline.lac
         if link is not None and not self.is_lost and lac > self.told_lac:
             link.post(Advance(target=self.target, lac=lac))
             self.told_lac = lac
 
     def stop(self) -> None:
-        """Send nothing any more. Idempotent."""
+        """Stop sending permanently. Idempotent."""
         self.is_lost = True
         self._rewind()
         self.peer.leave(self)
@@ -165,14 +165,14 @@ class ReplicaPipe:
             self._refused(message)
 
     def _failed(self, link: Link, error: WoodpeckerError) -> None:
-        """No answer: the link is broken, or the node hangs."""
+        """Handle a request without a response, because the link broke or the node hangs."""
         if isinstance(error, InvalidRequest):  # this block is too large for that node
             self.peer.trouble = str(error)
             self._owner.lose(self, has_forgotten=False)
         elif link.is_open:
             self.peer.drop(link, str(error))
         else:
-            self._rewind()  # ``linked`` goes on
+            self._rewind()  # ``linked`` resumes sending
 
     def _refused(self, message: RefusedReply) -> None:
         verdict = message.verdict
@@ -192,19 +192,19 @@ class ReplicaPipe:
             self._owner.suspect()
 
     def _fill_gap(self, last: int) -> None:
-        """The member has blocks up to ``last`` only."""
+        """Handle a replica's report that it only has the blocks up to ``last``."""
         if last < self._owner.pipeline.acked[self.index]:
             self.peer.trouble = "it has lost blocks that it had acknowledged"
             self._owner.lose(self, has_forgotten=True)
         elif self._tries:
-            self._later()  # it was filled before, without success
+            self._later()  # an earlier attempt failed, so back off
         else:
             self._tries = 1
             self._rewind()
             self._next = min(last, self._owner.pipeline.sent) + 1
             self.pump()
 
-    # --- the link (``quorum_links.User``) ---
+    # --- the link (``links.User``) ---
 
     def linked(self, link: Link) -> None:
         if link.welcome.incarnation != self.target.incarnation:
@@ -229,5 +229,5 @@ class ReplicaPipe:
 
     @property
     def is_up(self) -> bool:
-        """Whether the member can be sent blocks now."""
+        """Whether blocks can be sent to the replica now."""
         return not self.is_lost and self.peer.is_usable

@@ -1,8 +1,8 @@
-"""Reader of a segment of kind ``quorum`` while it is OPEN or CLOSED, from any of its members.
+"""Reads an OPEN or CLOSED ``quorum`` segment from any of its replicas.
 
-A member in the same zone is asked first, another one when it does not answer, lacks what is wanted or
-sends what fails its checks; the place is kept. Nothing above the LAC, or E, is shown. "Not here" says
-nothing about the end: that comes from the manifest alone.
+A replica in the same zone is asked first. If it does not respond, lacks the blocks or sends invalid
+ones, the reader continues at the same position with another. Nothing past the LAC or the end E is
+returned. A missing block says nothing about the segment's end, which comes only from the manifest.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ from woodpecker.segments.quorum.links import Links
 from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 
-# Of the first answer; doubles up to the next, so that small reads stay small.
+# The size of the first response. It doubles up to ``MOST_BYTES``, so small reads stay small.
 FIRST_BYTES = 256 << 10
-MOST_BYTES = 4 << 20  # one such answer is used while the next one comes
-TAIL_BYTES = 256 << 10  # with the answer to a long wait
-READ_MS = 5_000  # for an answer; then another member is asked
-POLL_MS = 5_000  # the longest wait at one member
-ORDER_MS = 10_000.0  # after this long the best member is looked for again
+MOST_BYTES = 4 << 20  # one response is consumed while the next is fetched
+TAIL_BYTES = 256 << 10  # the size limit for the response to a long poll
+READ_MS = 5_000  # the timeout after which another replica is asked
+POLL_MS = 5_000  # the longest poll at one replica
+ORDER_MS = 10_000.0  # how often the replicas are ranked again
 KNOWN_SEGMENTS = 4096
 
 
 class Confirmed:
-    """What this client has seen to be confirmed, by segment: so that it never goes back."""
+    """The highest confirmed block that this client has seen per segment, so reads never go back."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[str, int], tuple[int, int]] = OrderedDict()
 
     def see(self, key: tuple[str, int], number: int, end_seq: int) -> None:
-        """Block ``number`` is confirmed, and the seq after it is ``end_seq``."""
+        """Record that block ``number`` is confirmed and ends at ``end_seq``."""
         if number > self._known.get(key, (NO_BLOCK, 0))[0]:
             self._known[key] = number, end_seq
             self._known.move_to_end(key)
@@ -57,20 +57,20 @@ class Confirmed:
                 self._known.popitem(last=False)
 
     def of(self, key: tuple[str, int]) -> tuple[int, int] | None:
-        """(last block known to be confirmed, the seq after it); None: none is."""
+        """Return the last block known to be confirmed and its end seq, or None."""
         return self._known.get(key)
 
 
 @dataclass(frozen=True, slots=True)
 class _Shown:
-    """What a member showed: blocks, and the last one it could show now."""
+    """A replica's response: some blocks, and the number of its last visible block."""
 
     blocks: list[Block]
     last: int
 
 
 class QuorumSource:
-    """BlockSource over the members of one segment.
+    """The ``BlockSource`` over the replicas of one segment.
 
     Args:
         zone: of this client; "" if unknown.
@@ -95,18 +95,18 @@ class QuorumSource:
         self._base_seq = ref.segment.base_seq
         self._end = ref.segment.end
         self._zone = zone
-        self._order: list[int] = []  # members, the one to ask first at the front
+        self._order: list[int] = []  # the replicas, in order of preference
         self._ordered_ms = 0.0
-        self._next = 0  # where the last reading stopped: block number, and its base seq
+        self._next = 0  # the block number at which the last read stopped; its base seq follows
         self._next_seq = self._base_seq
         # Digest before ``_next``.
         self._before: bytes | None = bytes.fromhex(ref.segment.prev_digest)
-        self._ahead: _Shown | None = None  # came with a wait: from block ``_next`` on
+        self._ahead: _Shown | None = None  # blocks from ``_next`` on that a long poll returned
 
     # --- the port ---
 
     async def blocks(self, seq: int) -> AsyncIterator[Block]:
-        """See the port."""
+        """Yield the visible blocks from the one that holds ``seq``."""
         if seq == self._next_seq:
             first = self._next
         else:
@@ -133,7 +133,7 @@ class QuorumSource:
                 await cancel_and_wait(coming)
 
     async def visible_end(self) -> int:
-        """See the port."""
+        """Return the seq after the last visible entry."""
         if self._end is not None:
             return self._end.seq
         writer = self._writer
@@ -144,7 +144,7 @@ class QuorumSource:
         return max(shown, known[1] if known else shown)
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
-        """See the port. A member answers as soon as it may show more."""
+        """Wait for new entries. A polled replica responds as soon as more are visible."""
         until_ms = self._runtime.monotonic_ms() + timeout_ms
         if self._ahead is not None and self._ahead.blocks:
             return
@@ -161,7 +161,7 @@ class QuorumSource:
                 return
 
     async def seq_at(self, timestamp_us: int) -> int:
-        """See the port."""
+        """Return the first visible seq at or after ``timestamp_us``."""
         failures: list[str] = []
         for index in self._members():
             try:
@@ -178,13 +178,13 @@ class QuorumSource:
         raise Unavailable(f"{self._copies}: no replica could be read: {'; '.join(failures)}")
 
     async def check_rest(self) -> None:
-        """Nothing lies beside the blocks that a reader could see."""
+        """Do nothing, because a reader can see nothing but the blocks."""
 
     async def close(self) -> None:
-        """Nothing is held but the links, which are the store's."""
+        """Drop prefetched blocks. The links belong to the store and stay open."""
         self._ahead = None
 
-    # --- what may be shown ---
+    # --- visibility ---
 
     @property
     def _writer(self) -> QuorumSegmentWriter | None:
@@ -194,14 +194,14 @@ class QuorumSource:
 
     @property
     def _limit(self) -> int | None:
-        """Last block that may be shown, where that is known here; None: the member says."""
+        """The last visible block if this client knows it, or None to let the replica decide."""
         if self._end is not None:
             return self._end.block
         writer = self._writer
         return None if writer is None else writer.pipeline.lac
 
     def _is_shown(self, first: int, seq: int) -> bool:
-        """Whether some member must have what is asked for, so that one without it is not the last word."""
+        """Whether some replica must have the wanted block, so that an empty response is not final."""
         if self._end is not None:
             return True
         writer = self._writer
@@ -211,7 +211,7 @@ class QuorumSource:
         return known is not None and (known[0] >= first if first != NO_BLOCK else known[1] > seq)
 
     def _last(self, shown: _Shown) -> int:
-        """Last block that some member can show, after what one of them has shown."""
+        """Return the last block known to be visible on some replica, given one replica's response."""
         if self._end is not None:
             return self._end.block
         known, limit = self._confirmed.of(self._key), self._limit
@@ -222,10 +222,10 @@ class QuorumSource:
         if self._end is None and message.visible is not None and message.last != NO_BLOCK:
             self._confirmed.see(self._key, message.last, message.visible)
 
-    # --- members ---
+    # --- replicas ---
 
     def _members(self) -> list[int]:
-        """Who to ask, in this order."""
+        """Return the replicas in the order in which to ask them."""
         now_ms = self._runtime.monotonic_ms()
         if not self._order or now_ms - self._ordered_ms >= ORDER_MS:
             chances = {index: self._runtime.random() for index in range(len(self._copies.peers))}
@@ -239,7 +239,7 @@ class QuorumSource:
         return peer.is_in_doubt(self._runtime.monotonic_ms()), not is_near
 
     def _demote(self, index: int) -> None:
-        """Ask this member last from now on."""
+        """Ask this replica last from now on."""
         if index in self._order:
             self._order.remove(index)
             self._order.append(index)
@@ -247,7 +247,7 @@ class QuorumSource:
     # --- reading ---
 
     async def _fetch(self, first: int, seq: int, before: bytes | None, max_bytes: int) -> _Shown:
-        """Blocks from number ``first`` (NO_BLOCK: by ``seq``) on, from whoever has them.
+        """Fetch blocks from any replica, starting at number ``first``, or at ``seq`` for NO_BLOCK.
 
         ``before``: digest of the block before, if it is known.
         """
@@ -288,7 +288,7 @@ class QuorumSource:
         return self._shown(index, answer, first, before)
 
     def _shown(self, index: int, answer: Answer, first: int, before: bytes | None) -> _Shown:
-        """What one answer shows, if it fits the chain. Raises: Corrupt."""
+        """Parse one response, and check that its blocks continue the chain. Raises: Corrupt."""
         blocks = self._copies.blocks_in(index, answer, first=first)
         message = answer.message
         assert isinstance(message, Blocks)
@@ -304,11 +304,11 @@ class QuorumSource:
         return _Shown(blocks, message.last)
 
     def _has_all(self, shown: _Shown) -> bool:
-        """Whether a member that has nothing to show has everything there is."""
+        """Whether a replica that returned no blocks has the whole closed segment."""
         return self._end is not None and shown.last >= self._end.block
 
     def _nothing(self, lacking: int, failed: list[str]) -> _Shown:
-        """No member has it: is that an answer?"""
+        """Handle a block that no replica returned: report that nothing is new, or raise."""
         if self._end is None and len(failed) < len(self._copies.peers):
             return _Shown([], NO_BLOCK)
         if lacking == len(self._copies.peers):
@@ -316,14 +316,14 @@ class QuorumSource:
         raise Unavailable(f"{self._copies}: {'; '.join(failed) or 'its members lack blocks'}")
 
     def _take(self, block: Block) -> None:
-        """Go on behind ``block``."""
+        """Advance past ``block``."""
         header = block.header
         self._next, self._next_seq, self._before = header.number + 1, header.end_seq, header.digest
 
     # --- looking and waiting ---
 
     async def _look(self) -> int:
-        """The seq after the last visible entry, as the first member says that answers.
+        """Return the seq after the last visible entry, from the first replica that responds.
 
         Raises: Unavailable: none does. InvalidRequest: all refuse this client.
         """
@@ -338,11 +338,14 @@ class QuorumSource:
                 self._demote(index)
         text = f"{self._copies}: {'; '.join(map(str, failed))}"
         if all(isinstance(error, InvalidRequest) for error in failed):
-            raise InvalidRequest(text)  # they refuse this client, also when it asks again
+            raise InvalidRequest(text)  # they reject this client, so a retry would not help
         raise Unavailable(text)
 
     async def _poll(self, seq: int, wait_ms: int) -> bool:
-        """Wait at one member; whether there may be more now. Raises: Unavailable: nobody answers."""
+        """Poll one replica, and return whether more may be visible.
+
+        Raises: Unavailable: none responds.
+        """
         first = self._next if seq == self._next_seq else NO_BLOCK
         failed = []
         for index in self._members():
@@ -371,7 +374,7 @@ class QuorumSource:
         raise Unavailable(f"{self._copies}: {'; '.join(failed)}")
 
     async def _is_behind(self, index: int, seq: int) -> bool:
-        """A wait at one member came to nothing: do the others show more?"""
+        """Check whether other replicas show more, after a poll of this one returned nothing."""
         others = [other for other in self._members() if other != index]
         shown = await asyncio.gather(
             *(self._visible_at(other) for other in others), return_exceptions=True
@@ -387,7 +390,7 @@ class QuorumSource:
         return is_behind
 
     async def _visible_at(self, index: int) -> int:
-        """The seq after the last visible entry, as one member says. Raises: as ``Copies.ask``."""
+        """Return the seq after one replica's last visible entry. Raises: as ``Copies.ask``."""
         request = Read(target=self._copies.targets[index], first=self._next)
         message = (await self._copies.ask(index, request, timeout_ms=READ_MS)).message
         assert isinstance(message, Blocks)
@@ -405,7 +408,10 @@ class QuorumSource:
     # --- times ---
 
     async def _seq_at(self, index: int, timestamp_us: int) -> int | None:
-        """What one member finds; None: it lacks blocks of a closed segment."""
+        """Look up a timestamp on one replica.
+
+        None means that it lacks blocks of a closed segment.
+        """
         target, limit = self._copies.targets[index], self._limit
         look = Read(target=target, first=self._next, limit=limit)
         shown = (await self._copies.ask(index, look)).message

@@ -1,7 +1,7 @@
-"""Ending somebody else's segment: fence its members, find the end E, make all up to E safe.
+"""Ends another writer's segment: fences its replicas, finds the end E, and makes it durable.
 
-``core/quorum_recovery.py`` says when E is decided and when it is safe; this driver asks and copies. Every
-step may be run again, by anybody, at the same time.
+``core/quorum_recovery.py`` says when E is decided and when everything up to it is safe. This driver
+sends the requests and copies blocks. Any client may repeat any step, even concurrently.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Recovered
 from woodpecker.segments.quorum.copies import MAX_READ_BYTES, Copies
 
-PATIENCE_MS = 20_000.0  # for members that do not answer
-SALVAGE_MS = 5_000.0  # ... where a person has given up what they held
-GRACE_MS = 250.0  # for more answers, where those there are would mean copying
+PATIENCE_MS = 20_000.0  # how long to wait for replicas that do not respond
+SALVAGE_MS = 5_000.0  # the same, after an operator has accepted the loss of their data
+GRACE_MS = 250.0  # how long to wait for more responses that could make copying unnecessary
 UPLOAD_MS = 300_000
 NOTHING = Recovered(end=None, bytes=0, first_timestamp_us=0, last_timestamp_us=0, facts=())
 
@@ -37,31 +37,32 @@ Answer = tuple[int, Voted | WoodpeckerError]
 
 
 class _HolderGone(Exception):
-    """Nobody who answered holds E any more: what was decided is void."""
+    """No replica that voted still holds the end E, so the decision is void."""
 
 
 @dataclass(slots=True)
 class _Ballot:
-    """Answers of one attempt, by member; they die with it."""
+    """The responses of one attempt, by replica. They are never reused in another attempt."""
 
     votes: dict[int, Vote] = field(default_factory=dict)
     sizes: dict[int, int] = field(default_factory=dict)
-    lost: set[int] = field(default_factory=set)  # members that will never answer
+    lost: set[int] = field(default_factory=set)  # replicas that will never respond
 
 
 class Recovery:
-    """One recovery of one segment. One task."""
+    """One recovery of one segment, for use by a single task."""
 
     def __init__(self, copies: Copies, runtime: Runtime, *, token: str) -> None:
         self._copies = copies
         self._runtime = runtime
         self._token = token
-        self._why: dict[int, str] = {}  # what is the matter with a member
+        self._why: dict[int, str] = {}  # the last problem with each replica
 
     async def recover(self) -> Recovered:
         """See ``SegmentStore.recover``.
 
-        Raises: Unavailable: too few members answer, and why. NotFound: somebody was faster.
+        Raises: Unavailable: too few replicas respond, with the reasons. NotFound: another client
+        was faster.
         """
         backoff = Backoff(self._runtime, timeout_ms=PATIENCE_MS)
         while True:
@@ -84,7 +85,7 @@ class Recovery:
     # --- voting ---
 
     async def _vote(self, until_ms: float) -> _Ballot:
-        """Fence all members at once; back when E is decided. Raises: Unavailable, NotFound."""
+        """Fence all replicas concurrently until E is decided. Raises: Unavailable, NotFound."""
         ballot, answers = _Ballot(), asyncio.Queue[Answer]()
         tasks = [
             self._runtime.spawn(self._fence(index, answers), f"fence {peer}")
@@ -110,7 +111,10 @@ class Recovery:
     async def _take_one(
         self, ballot: _Ballot, answers: asyncio.Queue[Answer], left_ms: float
     ) -> bool:
-        """Count the next answer; False: none came in time. Raises: Unavailable: none can help."""
+        """Count the next response, or return False on a timeout.
+
+        Raises: Unavailable: no further response can decide the end.
+        """
         try:
             async with asyncio.timeout(max(0.0, left_ms) / 1000):
                 index, answer = await answers.get()
@@ -129,13 +133,13 @@ class Recovery:
         return True
 
     async def _fence(self, index: int, answers: asyncio.Queue[Answer]) -> None:
-        """Ask one member until it answers, or never will."""
+        """Send the fence request to one replica until it votes or fails permanently."""
         ref = self._copies.ref
         backoff = Backoff(self._runtime, first_ms=50.0, limit_ms=1_000.0)
         request = Fence(
             target=self._copies.targets[index],
             name=ref.name,
-            epoch=ref.segment.epoch + 1,  # at least
+            epoch=ref.segment.epoch + 1,  # a lower bound for the new writer's epoch
             token=self._token,
             reason="taken over",
         )
@@ -161,9 +165,9 @@ class Recovery:
             raise Corrupt(f"{self._copies}: {error}", where=str(self._copies)) from error
 
     def _is_hopeless(self, ballot: _Ballot) -> bool:
-        """Whether E can never be decided, for what some members held is gone."""
+        """Whether E can never be decided, because some replicas have lost their data."""
         if not ballot.lost:
-            return False  # all N together decide in any case
+            return False  # the votes of all N replicas always suffice
         ensemble = self._copies.ensemble
         bounds = sum(not vote.is_complete for vote in ballot.votes.values())
         full = len(ensemble.members) - len(ballot.lost) - bounds
@@ -195,13 +199,18 @@ class Recovery:
     # --- making safe ---
 
     async def _make_safe(self, ballot: _Ballot, decided: Decided) -> list[int]:
-        """Copy blocks until at least A members have all up to E, else upload; returns who has it."""
+        """Copy blocks until at least A replicas have everything up to E, or else upload the
+        segment.
+
+        Return the replicas that have it.
+        """
         acks, tip = self._copies.ensemble.acks, decided.tip
         assert tip is not None
         holders = list(decided.holders)
         repaired: list[int] = []
 
-        def is_safe() -> bool:  # who could not show its blocks any more has left ``holders``
+        # A replica whose blocks could not be read has been removed from ``holders``.
+        def is_safe() -> bool:
             held = Decided(tip=tip, holders=tuple(holders))
             return rules.is_safe(acks, held, len(repaired))
 
@@ -223,7 +232,7 @@ class Recovery:
         return [*holders, *repaired]
 
     async def _repair(self, holders: list[int], index: int, first: int, end: int) -> None:
-        """Bring one member up to E. Raises: _HolderGone; what it refuses."""
+        """Copy blocks to one replica up to E. Raises: _HolderGone, or the replica's refusal."""
         while first <= end:
             blocks = await self._read(holders, first, end)
             request = Repair(
@@ -241,7 +250,10 @@ class Recovery:
     async def _read(
         self, holders: list[int], first: int, end: int, *, max_bytes: int = MAX_READ_BYTES
     ) -> list[Block]:
-        """Blocks from a holder; who cannot give them is none any more. Raises: _HolderGone, NotFound."""
+        """Read blocks from a holder, and remove those that fail from ``holders``.
+
+        Raises: _HolderGone, NotFound.
+        """
         while holders:
             try:
                 blocks = await self._copies.read(holders[0], first, limit=end, max_bytes=max_bytes)
@@ -257,7 +269,7 @@ class Recovery:
         raise _HolderGone("; ".join(self._why.values()))
 
     async def _upload(self, holders: list[int], tip: Tip) -> None:
-        """Have a holder write the sealed object: too few nodes can hold what there is."""
+        """Ask a holder to write the sealed object, because too few nodes can store the blocks."""
         end = End(block=tip.number, seq=tip.end_seq, digest=tip.digest.hex())
         while holders:
             request = Upload(
@@ -277,7 +289,7 @@ class Recovery:
     # --- describing ---
 
     async def _describe(self, ballot: _Ballot, tip: Tip, holders: list[int]) -> Recovered:
-        """What the closing CAS must know; read from whoever has everything."""
+        """Read the data for the closing CAS from a replica that has all blocks."""
         size_bytes = next(
             ballot.sizes[index] for index, vote in ballot.votes.items() if vote.tip == tip
         )
@@ -316,10 +328,10 @@ class Recovery:
     # --- giving up what is lost ---
 
     async def salvage(self) -> Recovered:
-        """Fence whoever answers and keep the longest run of sound blocks that any of them has.
+        """Fence the replicas that respond, and keep the longest run of valid blocks among them.
 
-        A person has accepted that the rest is lost, and that an old writer may live behind members that
-        do not answer.
+        An operator has accepted that the rest is lost, and that an old writer may still be using
+        the replicas that do not respond.
         """
         ballot = await self._vote_of_those_left()
         end = max((_number(vote.tip) for vote in ballot.votes.values()), default=NO_BLOCK)
@@ -329,7 +341,8 @@ class Recovery:
         header = sound.header
         tip = Tip(number=header.number, end_seq=header.end_seq, digest=header.digest)
         holders = tuple(i for i, vote in ballot.votes.items() if _number(vote.tip) >= tip.number)
-        with suppress(_HolderGone, WoodpeckerError):  # else it is sealed from one sound copy
+        # If this fails, the segment is sealed from one valid copy.
+        with suppress(_HolderGone, WoodpeckerError):
             await self._make_safe(ballot, Decided(tip=tip, holders=holders))
         return blocks.recovered(sound)
 
@@ -347,16 +360,17 @@ class Recovery:
                     if not await self._take_one(ballot, answers, left_ms):
                         break
                 except Unavailable:
-                    continue  # hopeless, which is why we are here
+                    continue  # the end cannot be decided, which is expected in a salvage
         finally:
             await cancel_and_wait(*tasks)
         return ballot
 
     async def _sound_run(self, members: Sequence[int], end: int) -> tuple[Block | None, _Run]:
-        """The last block of the longest sound run from block 0 on, read from all of them together."""
+        """Find the longest valid run from block 0 across all replicas, and its last block."""
         run, last = _Run(), None
         before = bytes.fromhex(self._copies.ref.segment.prev_digest)
-        waiting, max_bytes = list(members), MAX_READ_BYTES  # who has not failed at the next block
+        # ``waiting`` has the replicas that have not yet failed to return the next block.
+        waiting, max_bytes = list(members), MAX_READ_BYTES
         while waiting:
             first = 0 if last is None else last.header.number + 1
             blocks = await self._sound_blocks(waiting[0], first, end, before, max_bytes)
@@ -375,7 +389,7 @@ class Recovery:
     async def _sound_blocks(
         self, index: int, first: int, end: int, before: bytes, max_bytes: int
     ) -> list[Block]:
-        """Blocks of one member that continue the run; none: it has no sound ones."""
+        """Return one replica's valid blocks that continue the run, if it has any."""
         if first > end:
             return []
         try:
@@ -388,7 +402,7 @@ class Recovery:
 
 @dataclass(slots=True)
 class _Run:
-    """What is known of blocks read one after the other."""
+    """The totals of consecutive blocks."""
 
     bytes: int = 0
     first_timestamp_us: int | None = None

@@ -27,15 +27,15 @@ from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 from woodpecker.storage.base import ObjectStore
 
-CHOICES = 3  # ensembles tried, one after the other, for one all of whose members can be reached
-GRACE_MS = 500.0  # for the slowest members, once enough can be reached
+CHOICES = 3  # how many ensembles are tried to find one whose replicas are all reachable
+GRACE_MS = 500.0  # how long to wait for the slowest replicas once enough are connected
 
 
 class QuorumSegments:
     """Segments of kind ``quorum`` on the nodes of one cluster.
 
     Args:
-        nodes, transport: stay their opener's, who closes them after this.
+        nodes, transport: owned by the caller, which closes them after this store.
         zone: where this client is; its readers ask nodes there first.
     """
 
@@ -57,9 +57,10 @@ class QuorumSegments:
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
     ) -> tuple[Place | None, QuorumSegmentWriter]:
-        """Choose the members and connect to them; no node is asked to keep anything yet.
+        """Choose the replicas and connect to them. No node stores anything yet.
 
-        Raises: Unavailable: too few nodes can be reached now, and why. InvalidRequest: they refuse us.
+        Raises: Unavailable: too few nodes are reachable, with the reasons. InvalidRequest: they
+        reject us.
         """
         manifest = await read_manifest()
         ensemble = await self._choose(manifest)
@@ -75,7 +76,7 @@ class QuorumSegments:
         return ensemble, writer
 
     async def _choose(self, manifest: Manifest) -> Ensemble:
-        """An ensemble of which enough members can be reached, and all if that can be had."""
+        """Choose an ensemble in which enough replicas are reachable, and preferably all."""
         avoid = set(self._watch.bad_nodes(manifest))
         choices = CHOICES
         while True:
@@ -122,14 +123,16 @@ class QuorumSegments:
     # --- taking over ---
 
     async def recover(self, ref: SegmentRef, *, token: str) -> Recovered:
-        """Fence the members, find the end, copy until enough have it (see the port)."""
+        """Fence the replicas, find the end, and copy blocks until enough replicas have them."""
         copies = Copies(self._links, ref)
         found = await Recovery(copies, self._runtime, token=token).recover()
         self._watch.announce(ref.name, copies.peers)
         return found
 
     async def salvage(self, ref: SegmentRef, *, token: str) -> Recovered:
-        """What the members that answer have, up to the first block that none of them can show."""
+        """Keep what the responding replicas have, up to the first block that none of them can
+        return.
+        """
         copies = Copies(self._links, ref)
         found = await Recovery(copies, self._runtime, token=token).salvage()
         self._watch.announce(ref.name, copies.peers)
@@ -148,20 +151,20 @@ class QuorumSegments:
     async def seal_in_place(
         self, ref: SegmentRef, tail: bytes, at: int, objects: ObjectStore, key: str
     ) -> bool:
-        """Never possible: the blocks are on nodes, the object in a bucket."""
+        """Return False, because the blocks are on nodes and the object belongs in a bucket."""
         return False
 
     async def reclaim(self, ref: SegmentRef, path: Path) -> None:
         """This kind has no use for a file."""
 
     async def hand_over(self, ref: SegmentRef) -> bool:
-        """Tell the members that there is something to seal; True if one of them heard it."""
+        """Notify the replicas that there is something to seal. Return whether any was reached."""
         return await self._tell(ref) > 0
 
     async def drop(self, ref: SegmentRef, *, keep_fence: bool) -> None:
-        """Tell the members that the manifest has moved; each reads it and forgets what it may.
+        """Notify the replicas of a manifest change, so that each reads it and frees what it can.
 
-        One that does not hear it finds out by itself later.
+        A replica that misses the notification finds out by itself later.
         """
         await self._tell(ref)
 
@@ -180,11 +183,11 @@ class QuorumSegments:
         return sum(not isinstance(answer, BaseException) for answer in answers)
 
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
-        """None: preparing leaves nothing behind, and nodes look after what they hold."""
+        """Return nothing, because preparing leaves no files and nodes clean up their own data."""
         return ()
 
     async def close(self) -> None:
-        """Close the links. Writers and readers that are still there meet Closed."""
+        """Close the links. Writers and readers that are still open get Closed."""
         await self._watch.close()
         await self._links.close()
 
@@ -195,4 +198,4 @@ async def _reach(peer: Peer) -> None:
     except Closed:
         raise
     except WoodpeckerError:
-        return  # ``peer.why`` tells
+        return  # ``peer.why`` has the reason

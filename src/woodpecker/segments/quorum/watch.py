@@ -17,15 +17,15 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.links import Links, Peer
 
 TICK_MS = 250.0
-SWEEP_TICKS = 120  # ticks in which every writer is asked whether better nodes are there
-SWEEP_LEAST = 8  # writers of each tick
+SWEEP_TICKS = 120  # every writer is checked for better nodes once in this many ticks
+SWEEP_LEAST = 8  # the minimum number of writers checked per tick
 # Segments that begin to move in one tick: thousands at once would overload the nodes.
 MOVES_A_TICK = 64
-TELL_MS = 1.0  # after an acknowledgement: then no block has followed that tells readers
+TELL_MS = 1.0  # the LAC is sent this long after an acknowledgement, unless a block has carried it
 TELL_AGAIN_MS = 2.0
-NEWS_MS = 500.0  # after a segment was ended: then the closing CAS has come through, most likely
+NEWS_MS = 500.0  # by this time after a segment's end, the closing CAS has probably succeeded
 LAST_NEWS_S = 1.0
-BEHIND_BYTES = 128 << 20  # acknowledged, and kept for slow members, of all writers
+BEHIND_BYTES = 128 << 20  # limit on acknowledged bytes kept for slow replicas, across all writers
 
 
 class Writer(Protocol):
@@ -53,25 +53,25 @@ class Writer(Protocol):
 
     @property
     def behind_bytes(self) -> int:
-        """Kept for slow members."""
+        """The bytes of acknowledged blocks that are kept for slow replicas."""
 
     def look(self, now_ms: float) -> None:
         """See whether a block is overdue."""
 
     def bad_nodes(self, now_ms: float) -> AbstractSet[str]:
-        """Nodes that it should do without."""
+        """Return the nodes that its next segment should avoid."""
 
     def leave(self) -> None:
-        """Have the segment closed and go on elsewhere."""
+        """Request a roll to a new segment."""
 
     def end(self, why: str) -> None:
-        """Write nothing any more; the outcome of what is under way is unknown."""
+        """End the writer. The outcome of the blocks in flight is unknown."""
 
     def tell(self, now_ms: float, pause_ms: float) -> bool:
-        """Tell the members the LAC."""
+        """Send the LAC to the replicas."""
 
     def give_up_slowest(self) -> None:
-        """Keep no more blocks for the slowest member."""
+        """Stop keeping blocks for the slowest replica."""
 
 
 class Watch:
@@ -90,8 +90,8 @@ class Watch:
         self.runtime = runtime
         self.writers: dict[tuple[str, int], Writer] = {}
         self._links = links
-        self._busy: dict[Writer, None] = {}  # with blocks that some member may lack
-        self._suspects: dict[Writer, int] = {}  # and how often they were looked at in vain
+        self._busy: dict[Writer, None] = {}  # writers with blocks that some replica may lack
+        self._suspects: dict[Writer, int] = {}  # with the number of failed attempts to move each
         self._to_sweep: list[tuple[str, int]] = []
         self._moves: dict[str, Moves] = {}  # by log id: those that moved lately
         self._behind_bytes = 0
@@ -99,23 +99,23 @@ class Watch:
         self._judging: asyncio.Task[None] | None = None
         self._to_tell: dict[Writer, None] = {}
         self._teller: asyncio.TimerHandle | None = None
-        self._news: dict[tuple[str, Peer], None] = {}  # log and node to be told of its manifest
+        self._news: dict[tuple[str, Peer], None] = {}  # pending notifications, by log and node
         self._announcing: asyncio.TimerHandle | None = None
 
     def now_ms(self) -> float:
-        """Of the runtime's clock."""
+        """Return the runtime's monotonic time."""
         return self.runtime.monotonic_ms()
 
     # --- writers come and go ---
 
     def add(self, writer: Writer) -> None:
-        """A segment was opened."""
+        """Start watching a writer whose segment was opened."""
         self.writers[writer.key] = writer
         if self._ticker is None:
             self._arm()
 
     def remove(self, writer: Writer) -> None:
-        """It writes no more. Idempotent."""
+        """Stop watching a writer. Idempotent."""
         if self.writers.get(writer.key) is writer:
             del self.writers[writer.key]
         self._busy.pop(writer, None)
@@ -123,25 +123,25 @@ class Watch:
         self._to_tell.pop(writer, None)
 
     def begin_work(self, writer: Writer) -> None:
-        """It has blocks that somebody may lack."""
+        """Record that the writer has blocks that some replica may lack."""
         self._busy[writer] = None
 
     def end_work(self, writer: Writer) -> None:
-        """Everybody has everything."""
+        """Record that all replicas have all of the writer's blocks."""
         self._busy.pop(writer, None)
 
     def suspect(self, writer: Writer) -> None:
-        """A member of its ensemble makes trouble."""
+        """Record that one of the writer's replicas has a problem."""
         self._suspects.setdefault(writer, 0)
 
     def count_behind(self, change_bytes: int) -> None:
-        """Bytes kept for slow members have become more, or less."""
+        """Account for a change in the bytes that are kept for slow replicas."""
         self._behind_bytes += change_bytes
         if change_bytes > 0 and self._behind_bytes > BEHIND_BYTES:
             max(self._busy, key=lambda writer: writer.behind_bytes).give_up_slowest()
 
     async def close(self) -> None:
-        """Look after nothing any more; writers that are still there end."""
+        """Stop watching, and end the writers that are still open."""
         for writer in list(self.writers.values()):
             writer.end("the client was closed before its writer")
         for timer in (self._ticker, self._teller, self._announcing):
@@ -153,15 +153,15 @@ class Watch:
         await cancel_and_wait(self._judging)
 
     def bad_nodes(self, manifest: Manifest) -> AbstractSet[str]:
-        """Nodes that the writer of the log's OPEN segment, if it is here, would do without."""
+        """Return the nodes that the writer of the log's OPEN segment would avoid, if it is local."""
         segment = manifest.open_segment
         writer = None if segment is None else self.writers.get((manifest.log_id, segment.id))
         return frozenset() if writer is None else writer.bad_nodes(self.now_ms())
 
-    # --- telling the LAC ---
+    # --- sending the LAC ---
 
     def tell_soon(self, writer: Writer) -> None:
-        """Its LAC has moved: the members must hear of it even if no block follows."""
+        """Schedule sending the writer's new LAC, in case no block follows to carry it."""
         self._to_tell[writer] = None
         if self._teller is None:
             self._arm_teller(TELL_MS)
@@ -190,7 +190,7 @@ class Watch:
         if self._to_tell:
             self._arm_teller(TELL_AGAIN_MS)
 
-    # --- telling of manifests ---
+    # --- announcing manifest changes ---
 
     def announce(self, name: str, peers: Iterable[Peer]) -> None:
         """Notify nodes of an upcoming change of the log's manifest, after a delay or on close.
@@ -228,7 +228,7 @@ class Watch:
             self._judging = self.runtime.spawn(self._judge(), "quorum: better nodes")
 
     def _sweep(self, now_ms: float) -> None:
-        """A slice of the writers: would others be better?"""
+        """Check the next slice of the writers for a better ensemble or an early seal."""
         if not self._to_sweep:
             self._to_sweep = list(self.writers)
             self._forget_moves(now_ms)
@@ -242,7 +242,7 @@ class Watch:
                 self._move(writer, now_ms)
 
     async def _judge(self) -> None:
-        """Writers with bad members: can they do without them? Those looked at least come first."""
+        """Try to move writers away from bad replicas, starting with those tried least often."""
         now_ms = self.now_ms()
         order = sorted(self._suspects.items(), key=lambda item: (item[1], not item[0].is_busy))
         for writer, tries in order[:MOVES_A_TICK]:
@@ -266,7 +266,7 @@ class Watch:
         return self._move(writer, now_ms)
 
     def _move(self, writer: Writer, now_ms: float) -> bool:
-        """Have it go on elsewhere, unless it did so too often lately."""
+        """Roll the writer to a new ensemble, unless its log has moved too often recently."""
         moves = moved(self._moves.get(writer.log_id, Moves(at_ms=now_ms)), now_ms)
         if moves is None:
             return False
