@@ -1,8 +1,8 @@
-"""A library of machine code that keeps threads, loaded a second time for a forked child.
+"""Loads a second copy of a native library that runs threads, for use in a forked child.
 
-The loader of the system gives one file one set of variables, so the child loads a copy of the file. The modules
-that use the library are reloaded in place. Others may hold their former classes: a function looks its globals up
-when it runs, and then finds the library that has threads here.
+The system's loader keeps one set of variables per file, so the child loads a copy of the file. The
+modules that use the library are reloaded in place. Other code may still hold their old classes.
+That works because a function looks up its globals when it runs, and so finds the new library.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ _MFD_CLOEXEC = 1
 
 
 def load_anew(package: str, users: tuple[str, ...]) -> ModuleType:
-    """Load ``package`` again for the modules whose names begin with one of ``users``; the new one.
+    """Load a new copy of ``package`` and return it.
+
+    It is for the modules whose names start with one of ``users``.
 
     Everything else in this process keeps the old one. Needs Linux. Raises: OSError, ImportError.
     """
@@ -48,7 +50,7 @@ def load_anew(package: str, users: tuple[str, ...]) -> ModuleType:
 
 
 def _import_all(start: str) -> None:
-    """Import the modules whose names begin so: imported later, they would get the old library."""
+    """Import all modules with this prefix now, because later they would get the old library."""
     parent = start.rpartition(".")[0]
     for module in iter_modules(import_module(parent).__path__, f"{parent}."):
         if module.name.startswith(start):
@@ -57,7 +59,7 @@ def _import_all(start: str) -> None:
 
 
 class _Copies:
-    """Finds the libraries of machine code in copies of their files."""
+    """An import finder that loads extension modules from copies of their files."""
 
     def __init__(self, files: dict[str, str]) -> None:
         self._files = files
@@ -80,7 +82,7 @@ def _copied(modules: dict[str, ModuleType]) -> Iterator[None]:
             if (file := getattr(module, "__file__", None) or "").endswith(tuple(EXTENSION_SUFFIXES))
         }
     )
-    # New lists: another thread may be going through the present one.
+    # Replace the list instead of changing it, because another thread may be iterating over it.
     sys.meta_path = [finder, *sys.meta_path]
     try:
         yield
@@ -89,9 +91,10 @@ def _copied(modules: dict[str, ModuleType]) -> Iterator[None]:
 
 
 def _copy(file: str) -> str:
-    """The file's bytes in memory, where no directory has to allow programs; the path.
+    """Copy a file into memory, so that no directory must allow execution, and return its path.
 
-    It stays open: the loader takes a second file of the same path for the first.
+    The descriptor stays open, because the loader would mistake a later file with the same path for
+    this one.
     """
     copy = _memory_file()
     with Path(file).open("rb") as source:

@@ -1,4 +1,4 @@
-"""What is closed at the end of ``async with``."""
+"""Support for ``async with`` in classes that have ``aclose``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Self
 
 
 class Closing:
-    """For classes with ``aclose``."""
+    """A mixin that calls ``aclose`` at the end of ``async with``."""
 
     async def aclose(self) -> None:
         """Release everything."""

@@ -1,10 +1,11 @@
-"""Handles do not survive ``fork``: sockets, locks and tokens would be used twice.
+"""Disables handles after ``fork``, because sockets, locks and tokens would be used twice.
 
-A handle that registers here is told so once in a forked child.
-This costs nothing per call, unlike asking for the pid each time.
+A registered handle is notified once in a forked child. Unlike checking the pid, this costs nothing
+per call.
 
-Some libraries keep threads for the whole process, which do not come along. In a child of a process that has used
-one, every call of it would wait for ever, also in a client of the child's own: there it is loaded anew.
+Some libraries run process-wide threads, which a child does not inherit. If the parent has used such
+a library, every call to it in the child would hang, even from the child's own client. So the child
+loads a new copy of the library.
 """
 
 from __future__ import annotations
@@ -63,9 +64,9 @@ def keep_after_fork(native: T) -> T:
 
 
 def use_threads_of(library: Library) -> None:
-    """This process is about to use a library with threads of its own.
+    """Prepare to use a library that runs its own threads.
 
-    Raises: InvalidRequest: the process that forked this one has used it, and it cannot be loaded anew.
+    Raises: InvalidRequest: the parent process has used it, and a new copy cannot be loaded.
     """
     with _loading:
         if library in _used and library not in _left_behind:
@@ -89,14 +90,18 @@ def _load_again(library: Library) -> ModuleType:
 
 
 def _hold(library: ModuleType) -> None:
-    """Where the last user of gRPC lets go, it waits for its thread: in a child that collects garbage for ever."""
+    """Keep gRPC initialized for the life of the process.
+
+    When its last user releases it, gRPC waits for its thread. In a forked child, a garbage
+    collection that triggers this would hang forever.
+    """
     if library.__name__ == "grpc":
         library.aio.init_grpc_aio()
 
 
 def import_grpc() -> None:
     """Import gRPC without its own support of forks. Raises: ImportError."""
-    # While another thread loads it anew, it is missing from sys.modules.
+    # While another thread is reloading it, it is missing from sys.modules.
     if "grpc" not in _used and "grpc" not in sys.modules:
         with _loading, _without_fork_support():
             import_module("grpc")
@@ -126,7 +131,8 @@ def _in_child() -> None:
     _loading = threading.Lock()
     _left_behind.update(_used)
     if _kept:
-        # Python frees at its end what a variable holds. gc.freeze() would keep the program's own files open too.
+        # Leak a reference, because at exit Python frees whatever a variable holds. gc.freeze()
+        # would also keep the program's own files open.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(tuple(_kept.values())))
         _kept.clear()
     for handle in list(_handles):

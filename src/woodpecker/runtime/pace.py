@@ -1,19 +1,19 @@
-"""The pace of work that nobody waits for."""
+"""Throttles background work."""
 
 from __future__ import annotations
 
 from woodpecker.runtime.runtime import Runtime
 
 STEP_BYTES = 1 << 20
-REST_SHARE = 2.0  # of the time that was worked
-REST_LIMIT_MS = 10.0  # what takes longer waits for something itself, and holds nobody up
+REST_SHARE = 2.0  # the length of a pause, as a multiple of the time worked
+REST_LIMIT_MS = 10.0  # slower work is itself waiting for something, and delays nobody
 
 
 class Pace:
-    """Lets others have the event loop, the processor and the disk in between: for each MiB of work a rest.
+    """Pauses after each MiB of work, to leave the event loop, the CPU and the disk to others.
 
     Args:
-        is_hurried: what is done is needed: others get their turn, and no more.
+        is_hurried: the result is needed soon, so only yield to the event loop and do not sleep.
     """
 
     def __init__(self, runtime: Runtime, *, is_hurried: bool) -> None:
@@ -23,7 +23,7 @@ class Pace:
         self._since_ms = runtime.monotonic_ms()
 
     async def did(self, size_bytes: int) -> None:
-        """So many bytes more are done; perhaps it is time for a rest. Cancellation: at any time."""
+        """Count finished bytes, and pause if that is due. It is safe to cancel at any time."""
         self._bytes += size_bytes
         if self._bytes < STEP_BYTES:
             return

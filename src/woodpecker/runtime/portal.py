@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, and the way into it; the ground of ``woodpecker.blocking``."""
+"""Runs an event loop in its own thread, as the basis of ``woodpecker.blocking``."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any, TypeVar
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.forks import refuse_after_fork
 
-LEAVE_S = 30.0  # at most: each client bounds its own leaving
+LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
 
 T = TypeVar("T")
 
 
 class Portal:
-    """A thread with an event loop, and the way into it."""
+    """Lets other threads run work on an event loop that has its own thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -49,12 +49,12 @@ class Portal:
             raise
 
     def let_go(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        """``call`` for the closing of a handle. A forked child leaves it to its parent."""
+        """Close a handle through ``call``. A forked child leaves that to its parent."""
         if not self._is_inherited:
             self.call(close())
 
     def post(self, work: Callable[[], object]) -> None:
-        """Run ``work`` in the loop some time. Raises: Closed."""
+        """Schedule ``work`` on the loop without waiting for it. Raises: Closed."""
         if not self._close.alive:
             raise self._refusal()
         try:
@@ -71,7 +71,7 @@ class Portal:
         self._close()
 
     def on_fork(self) -> None:
-        """The thread lives in the parent only."""
+        """Disable the portal in a forked child, because its thread exists only in the parent."""
         self._is_inherited = True
         self._close.detach()
 
@@ -133,5 +133,5 @@ def _stop_loop(
             asyncio.run_coroutine_threadsafe(_leave(leaving), loop).result(LEAVE_S)
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(loop.stop)
-    if threading.get_ident() != thread.ident:  # the collector may run there
+    if threading.get_ident() != thread.ident:  # the garbage collector may call this in that thread
         thread.join()

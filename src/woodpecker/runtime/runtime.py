@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 
 class Runtime(Protocol):
-    """What a driver may know of the world's time and chance."""
+    """A driver's only source of time, randomness and tasks."""
 
     def now_us(self) -> int:
         """Wall clock, microseconds since 1970; may jump. For timestamps and retention only."""

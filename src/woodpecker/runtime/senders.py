@@ -1,6 +1,7 @@
-"""Writers and producers with something on its way: nothing they were given is dropped in silence.
+"""Tracks writers and producers with unwritten entries, so that none is dropped silently.
 
-A client that closes waits for it, but not for ever. What is left when the program ends is told.
+A closing client waits a limited time for those entries. Any that remain when the program exits
+cause a warning.
 """
 
 from __future__ import annotations
@@ -22,21 +23,21 @@ class Sender(Protocol):
 
     @property
     def what(self) -> str:
-        """Where it writes to, in words."""
+        """The name of its destination, for warnings."""
 
     @property
     def unwritten(self) -> int:
-        """Entries that were put in and have no outcome yet."""
+        """The number of accepted entries that have no outcome yet."""
 
     async def flush(self) -> None:
-        """Wait until they have one. Raises: WoodpeckerError: a failure."""
+        """Wait until all entries have an outcome. Raises: WoodpeckerError: a write failed."""
 
 
 class Senders:
-    """The open senders of one client; each one leaves when it is closed.
+    """The open senders of one client. Each removes itself when it is closed.
 
     Args:
-        runtime: where it is the real one, what is left when the program ends is told too.
+        runtime: with the real runtime, unwritten entries are also reported when the program exits.
     """
 
     def __init__(self, runtime: Runtime) -> None:
@@ -45,24 +46,24 @@ class Senders:
         refuse_after_fork(self)
 
     def add(self, sender: Sender) -> None:
-        """It may be given something from now on."""
+        """Register a sender that can now accept entries."""
         self._open[id(sender)] = sender
         if self._is_real:
             _in_use.add(self)
 
     def discard(self, sender: Sender) -> None:
-        """It is closed, or has told its callers how it ended."""
+        """Remove a sender that is closed, or that has reported its failure to its callers."""
         self._open.pop(id(sender), None)
         if not self._open:
             _in_use.discard(self)
 
     def on_fork(self) -> None:
-        """What is on its way is the parent's to write, and to tell of."""
+        """Forget all senders, because the parent process writes and reports their entries."""
         self._open = {}
         _in_use.discard(self)
 
     async def see_off(self) -> None:
-        """Before the client closes: wait for what is on its way, and tell what is left."""
+        """Wait for unwritten entries before the client closes, and warn about any that remain."""
         waiting = [sender for sender in self._open.values() if sender.unwritten]
         if waiting:
             with suppress(TimeoutError):
@@ -71,7 +72,7 @@ class Senders:
         self.tell()
 
     def tell(self) -> None:
-        """Say what was not written, and forget it."""
+        """Warn about unwritten entries, and forget all senders."""
         senders, self._open = self._open, {}
         _in_use.discard(self)
         for sender in senders.values():
@@ -92,5 +93,6 @@ def _tell_all() -> None:
         senders.tell()
 
 
-# What was made first is finalized last: clients with a thread of their own have closed themselves by then.
+# Finalizers run in reverse order of creation, so clients with their own thread have closed before
+# this one runs.
 weakref.finalize(Senders, _tell_all)

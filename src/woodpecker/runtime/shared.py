@@ -9,11 +9,14 @@ T = TypeVar("T")
 
 
 class Stopped(Exception):
-    """The task's owner has cancelled it. Nobody has cancelled its callers: they need an answer."""
+    """The task's owner cancelled it. Its waiters were not cancelled, so they get this error."""
 
 
 async def result_of(task: asyncio.Task[T]) -> T:
-    """What the task returns. Raises: Stopped; what the task raises. Cancellation: the task goes on."""
+    """Wait for the task's result. Cancelling the caller does not cancel the task.
+
+    Raises: Stopped, or the task's own error.
+    """
     await asyncio.wait([task])
     if task.cancelled():
         raise Stopped
@@ -31,7 +34,7 @@ def share_of(future: asyncio.Future[T]) -> asyncio.Future[T]:
         if future.cancelled():
             own.cancel()
             return
-        error = future.exception()  # also if nobody waits: asyncio logs what nobody looked at
+        error = future.exception()  # retrieve it even if nobody waits, or asyncio would log it
         if own.done():
             return
         if error is None:

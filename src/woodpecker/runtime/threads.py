@@ -1,7 +1,7 @@
-"""Threads for work that blocks: few, started when work waits, ended when there is none.
+"""A small pool of threads for blocking work. They start on demand and end when idle.
 
-A ``Lane`` does the work of one thing in order, on one thread at a time; ten thousand lanes share a
-handful of threads, and none keeps a thread for long while others wait.
+A ``Lane`` runs its jobs in order, on one thread at a time. Ten thousand lanes share a handful of
+threads, and none keeps a thread for long while others wait.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 Work = Callable[[], None]
 
 _IDLE_S = 5.0  # a thread without work ends after this
-_TURN = 8  # pieces of work a lane does before others have their turn
+_TURN = 8  # the jobs that a lane runs before it yields its thread
 
 
 def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: Any) -> bool:  # noqa: ANN401
@@ -38,7 +38,7 @@ class Threads:
         self._queue: SimpleQueue[Work | None] = SimpleQueue()
         self._lock = threading.Lock()
         self._count = 0
-        self._free = 0  # threads waiting for work that nobody counts on yet
+        self._free = 0  # idle threads that no queued job has claimed yet
 
     def put(self, work: Work) -> None:
         """Do ``work`` (which must not raise) as soon as a thread is free. From any thread."""
@@ -71,7 +71,7 @@ class Threads:
             if work is None:
                 return
             work()
-            del work  # it may hold a buffer; the next may be long in coming
+            del work  # it may hold a buffer, and the next job may not come soon
 
     def _next(self) -> Work | None:
         try:
@@ -83,7 +83,7 @@ class Threads:
         return work
 
     def _leave(self) -> None:
-        """End this thread. Work that came while it still counted gets a successor."""
+        """End this thread. If it is the last one and work has just arrived, start a replacement."""
         with self._lock:
             if self._queue.empty() or self._count > 1:
                 self._count -= 1
@@ -113,7 +113,7 @@ class Threads:
 
 
 class Lane:
-    """Work of one thing: in order, never two pieces at once."""
+    """Runs jobs in order on a shared pool, never two at once."""
 
     def __init__(self, threads: Threads) -> None:
         self._threads = threads
@@ -186,4 +186,4 @@ def _ignore(discard: Callable[[T], object], result: T) -> None:
     try:
         discard(result)
     except OSError:
-        return  # nobody is left to be told
+        return  # there is no caller left to report this to
