@@ -243,7 +243,7 @@ class NewBatch(Struct, frozen=True, kw_only=True):
     verified: Verified | Refusal | None = None
 
 
-class StoredBatch(Struct, frozen=True, kw_only=True):
+class StoredBatch(Struct, frozen=True, kw_only=True, gc=False):
     """Holds a record batch for a Fetch response.
 
     ``data`` still has the producer's base offset (bytes 0 to 8) and leader epoch (bytes 12 to 16),

@@ -148,15 +148,20 @@ class BatchFetcher:
         if found.next < (await exact_start(leader, self._view.vcid, found.next)).offset:
             return False
         for batch in batches:
-            source = batch.source
+            source, count = batch.source, batch.end - batch.offset
             if isinstance(source, Entry):
-                if not found.add(self._from_entry(source)):
-                    return False
-            # Each native transaction may need a read of its own. Many of them would outlast the
-            # client's timeout, and every retry would begin with the first again.
-            elif not found.add(await self._from_log(source, batch.end - batch.offset)) or (
-                _is_commit(source.meta) and leader.runtime.monotonic_ms() >= until_ms
-            ):
+                if found.add(self._from_entry(source)):
+                    continue
+                return False
+            if isinstance(source.meta.column.body, Records):
+                has_room = found.add(self._as_stored(source, count))
+            else:
+                # Each native transaction may need a read of its own. Many of them would outlast
+                # the client's timeout, and every retry would begin with the first again.
+                has_room = found.add(await self._from_log(source, count)) and not (
+                    _is_commit(source.meta) and leader.runtime.monotonic_ms() >= until_ms
+                )
+            if not has_room:
                 is_added, meta = found.next == batch.end, source.meta
                 place = (meta.end, batch.end) if is_added else (meta.seq, batch.offset)
                 self._view.remember(found.next, place)
@@ -171,20 +176,22 @@ class BatchFetcher:
             return self._from_entry(batch.source)
         return await self._from_log(batch.source, batch.end - batch.offset)
 
+    def _as_stored(self, batch: LogBatch, count: int) -> StoredBatch:
+        column, data = batch.meta.column, batch.messages.payloads[0]
+        epoch = self._epoch_base + column.term
+        return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
+
     async def _from_log(self, batch: LogBatch, count: int) -> StoredBatch:
         column = batch.meta.column
-        epoch = self._epoch_base + column.term
         if isinstance(column.body, Records):
-            data: bytes | memoryview = batch.messages.payloads[0]
-        else:
-            whole = whole_of(await delivery_of(self._leader, batch))
-            if len(whole.messages) != count:
-                where = f"seq {batch.meta.seq}"
-                text = f"{len(whole.messages)} messages at {where}, counted are {count}"
-                raise Corrupt(text, where=where)
-            data = batch_of(
-                whole.messages, offset=column.offset, ticks=whole.ticks, leader_epoch=epoch
-            )
+            return self._as_stored(batch, count)
+        whole = whole_of(await delivery_of(self._leader, batch))
+        if len(whole.messages) != count:
+            where = f"seq {batch.meta.seq}"
+            text = f"{len(whole.messages)} messages at {where}, counted are {count}"
+            raise Corrupt(text, where=where)
+        epoch = self._epoch_base + column.term
+        data = batch_of(whole.messages, offset=column.offset, ticks=whole.ticks, leader_epoch=epoch)
         return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
     def _from_entry(self, entry: Entry) -> StoredBatch:

@@ -67,6 +67,7 @@ class LedPartition:
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
         self._age_due_ms = float("-inf")
+        self._young = 0, 0, 0.0  # under this age, nothing from this offset on expires until then
         self._configured = -1
 
     @property
@@ -131,7 +132,8 @@ class LedPartition:
         leader = self._leader
         if offset < self._view.end and self._may_have_expired(offset):
             await self._apply_age()
-        start = (await exact_start(leader, self.vcid, offset)).offset
+        known = leader.starts.settled(self.vcid) or await exact_start(leader, self.vcid, offset)
+        start = known.offset
         if not start <= offset <= self._view.end:
             await self._prove()
             if not start <= offset <= self._view.end:
@@ -167,12 +169,18 @@ class LedPartition:
         channel = fold.vchannels.get(self.vcid)
         if channel is None or channel.retention_age_s is None:
             return False
+        age_s, now_ms, young = channel.retention_age_s, leader.runtime.monotonic_ms(), self._young
+        if now_ms < self._age_due_ms or (
+            age_s == young[0] and offset >= young[1] and now_ms < young[2]
+        ):
+            return False
         archive, tick = fold.archives.of(self.vcid), self._view.tick_before(offset)
         if tick < 0 and archive.slices:
             at, slices = archive.at_offset(offset), archive.slices
             tick = slices[at].first_tick if at < len(slices) else slices[-1].last_tick
-        is_old = tick < leader.sequencer.age_clock_us - channel.retention_age_s * 1_000_000
-        return is_old and leader.runtime.monotonic_ms() >= self._age_due_ms
+        left_ms = (tick - leader.sequencer.age_clock_us) / 1000 + age_s * 1000
+        self._young = age_s, offset, now_ms + min(left_ms, AGE_PAUSE_MS)
+        return left_ms < 0
 
     async def _apply_age(self) -> None:
         self._age_due_ms = self._leader.runtime.monotonic_ms() + AGE_PAUSE_MS

@@ -133,8 +133,7 @@ class PchannelLeader:
         self.name, self.term = name, term
         self.log, self.writer, self.history = log, writer, history
         self.runtime, self.settings = runtime, settings
-        self.earliest = earliest
-        self.index = index
+        self.earliest, self.index = earliest, index
         self.context = context
         self.ended = asyncio.Event()
         self.sequencer = Sequencer(
@@ -154,11 +153,7 @@ class PchannelLeader:
         self.slices = Slices(self.archive, fold, runtime, budget, self.prove, self.counts.corrupt)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
-        self.starts = KnownStarts(
-            self.sequencer,
-            log_earliest=lambda: self.earliest,
-            write=lambda record, vcid: self.write_record(record, vcid=vcid),
-        )
+        self.starts = KnownStarts(self.sequencer, lambda: self.earliest, self.write_record)
         self.ages = Ages(self.sequencer, context.records)
         self.subscriptions = Subscriptions(self)
         self.letter_holds = DeadLetterHolds(log, fold, runtime)

@@ -24,14 +24,14 @@ class KnownStarts:
 
     Args:
         log_earliest: returns the first seq of the log.
-        write: writes a record for a channel, or raises Refused.
+        write: the leader's ``write_record``.
     """
 
     def __init__(
         self,
         sequencer: Sequencer,
         log_earliest: Callable[[], int],
-        write: Callable[[Trim | Cut, int], BatchMeta],
+        write: Callable[..., BatchMeta],
     ) -> None:
         self._sequencer = sequencer
         self._fold = sequencer.fold
@@ -54,6 +54,11 @@ class KnownStarts:
         in_flight = self._in_flight.get(vcid)
         return next(iter(in_flight.values())) if in_flight else self.sequenced(vcid)
 
+    def settled(self, vcid: int) -> ChannelStart | None:
+        """Return the start if it is exact and durable, which is the usual case."""
+        start = self.sequenced(vcid)
+        return start if start.is_exact and vcid not in self._in_flight else None
+
     def is_moving(self, vcid: int) -> bool:
         """Return whether a record that moves the start is not durable yet."""
         return vcid in self._in_flight
@@ -62,7 +67,7 @@ class KnownStarts:
         """Write a record, unless the start is there already [C120]. Raises: Refused."""
         if moves_start(self._fold, vcid, record):
             before = self.sequenced(vcid)
-            meta = self._write(at_level(record, self._fold.features), vcid)
+            meta = self._write(at_level(record, self._fold.features), vcid=vcid)
             self._in_flight.setdefault(vcid, {})[meta.seq] = before
             if isinstance(record, ExactCut):
                 self.remember(vcid, before.after(record))

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.start import channel_in, first_counted_offset
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
-from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch
 from woodpecker.streaming.node.serving import Serving
 
 STEP_BYTES = 1 << 20
@@ -162,7 +162,7 @@ class OffsetReader:
         return [
             NumberedBatch(entry.offset, after, entry)
             for entry in entries
-            if (after := entry.end_offset) > first and entry.offset < end
+            if (after := entry.offset + entry.span) > first and entry.offset < end
         ]
 
     async def _from_log(self, max_bytes: int, time_ms: int | None) -> list[NumberedBatch]:
@@ -183,24 +183,26 @@ class OffsetReader:
     def _numbered(
         self, batches: Iterable[LogBatch], reader: ChannelReader, room_bytes: int
     ) -> list[NumberedBatch]:
-        found, offset = [], self.place[1]
+        found, offset, wanted, end = [], self.place[1], self.next, self.end
+        serving, committed = self._serving, self._is_committed
         for batch in batches:
             meta = batch.meta
-            count = delivered(meta.column.body, meta.count)
-            if meta.column.offset >= 0:
-                offset = meta.column.offset
-            elif not count or meta.seq >= self._fold.counted_from:
+            first, count = meta.column.offset, delivered(meta.column.body, meta.count)
+            source = batch
+            if first < 0:
+                if not count or meta.seq >= self._fold.counted_from:
+                    continue
+                first, source = offset, batch.at_offset(offset)
+            offset = first + count
+            if offset <= wanted:
                 continue
-            first, offset = offset, offset + count
-            if offset <= self.next:
-                continue
-            if first < self.end and has_messages(self._serving, meta, committed=self._is_committed):
-                source = batch if meta.column.offset >= 0 else batch.at_offset(first)
+            if first < end and has_messages(serving, meta, committed=committed):
                 found.append(NumberedBatch(first, offset, source))
-                room_bytes -= meta.size_bytes
-            self.next = min(offset, self.end)
-            if offset >= self.end or room_bytes <= 0:
-                self.place = (meta.seq, first) if offset > self.end else (meta.end, offset)
+                room_bytes -= batch.size_bytes - ENTRY_OVERHEAD_BYTES * meta.count
+            self.next = offset
+            if offset >= end or room_bytes <= 0:
+                self.next = min(offset, end)
+                self.place = (meta.seq, first) if offset > end else (meta.end, offset)
                 return found
         self.place = reader.assembly.next_seq, offset
         return found
@@ -223,11 +225,13 @@ class OffsetReader:
 def has_messages(serving: Serving, meta: BatchMeta, *, committed: bool) -> bool:
     """Return whether a batch beyond the archive's end gives a reader any message.
 
-    The result is valid until the next await [C77].
+    Its channel must exist. The result is valid until the next await [C77].
     """
     body = meta.column.body
-    if meta.end <= channel_in(serving.sequencer.fold, meta.column.vcid).trim_before:
+    if meta.seq + meta.count <= serving.sequencer.fold.vchannels[meta.column.vcid].trim_before:
         return False
+    if type(body) is Records:
+        return True
     if type(body) is TxnRecords and committed:
         return serving.isolation.visibility(meta) is not Visibility.ABORTED
     if isinstance(body, Data):
