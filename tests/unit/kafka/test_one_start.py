@@ -15,7 +15,7 @@ from woodpecker.codec.kafka_records import CONTROL, Record, pack, read_head, unp
 from woodpecker.errors import OutOfRange
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.batch_meta import Records, Trim
+from woodpecker.streaming.core.batch_meta import Limit, Records, Trim
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -142,7 +142,13 @@ async def test_a_trim_inside_a_batch_keeps_the_rest_for_all(wait_s, is_old_recor
 
 
 @pytest.mark.parametrize(("level", "wait_s"), [(4, 0), (LEVEL, 0), (LEVEL, ARCHIVED_S)])
-@pytest.mark.parametrize("kind", ["Kafka", "native", "native transaction"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "Kafka",
+        *(pytest.param(one, marks=pytest.mark.deep) for one in ("native", "native transaction")),
+    ],
+)
 @on_virtual_time
 async def test_nobody_gets_records_that_were_deleted_inside_a_batch(kind, level, wait_s):
     async with a_topic(level=level) as topic:
@@ -217,7 +223,9 @@ REMOVALS = {
 }
 
 
-@pytest.mark.parametrize("kind", ["native", "Kafka transaction"])
+@pytest.mark.parametrize(
+    "kind", ["native", pytest.param("Kafka transaction", marks=pytest.mark.deep)]
+)
 @pytest.mark.parametrize("removal", REMOVALS)
 @on_virtual_time
 async def test_a_reader_that_has_missed_nothing_continues(removal, kind):
@@ -351,3 +359,19 @@ async def test_a_paused_consumer_fails_after_a_deletion_only_if_it_missed_a_mess
             else:
                 with pytest.raises(OutOfRange):
                     await anext(items)
+
+
+@on_virtual_time
+async def test_trimming_the_log_of_an_empty_channel_strands_no_subscription():
+    async with a_topic(retention_age_s=30, is_alone=True) as topic:
+        await topic.send("Kafka", TEN)
+        assert await topic.drained("mailer", shared=False) == numbered(0)
+        leader, vcid = topic.leader, topic.channel.vcid
+        async with asyncio.timeout(3_600):
+            while leader.earliest <= leader.sequencer.fold.vchannels[vcid].trim_before + 2:
+                leader.write_record(Limit())
+                await asyncio.sleep(60)
+        await topic.send("native", [b"next"])
+        await topic.restart()
+        assert await topic.kept() == [(10, b"next")]
+        assert await topic.drained("mailer", shared=False) == [(10, b"next")]
