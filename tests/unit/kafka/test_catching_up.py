@@ -77,6 +77,8 @@ def test_the_log_is_read_about_once(partitions, followed):
 
 def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatch):
     monkeypatch.setattr("woodpecker.kafka.catch_up.MOST_WAITS", 3)
+    # A run has 8 to 16 batches here, and the far partition must be far in either case.
+    monkeypatch.setattr("woodpecker.kafka.catch_up.INDEPENDENT_RUNS", 40)
 
     async def work(_bucket, client, ends):
         stuck = {0: 0, 1: ends[1] // 5, 2: ends[2] - 5}
